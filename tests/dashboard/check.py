@@ -72,6 +72,26 @@ def check_sign_in(browser: Browser, token: str) -> None:
     wait_state(browser, "live")
 
 
+def check_a_refusal_forgets_all_data(browser: Browser, tokens: list[str]) -> None:
+    """Nothing that a revoked token has read is left for the next person at the tab."""
+    browser.wait("document.querySelector('#events .event')")
+    subprocess.run([*tokens, "revoke", "dashboard"], check=True)
+    wait_state(browser, "signed-out")
+    # The daemon never answers the next token, and a chart draws itself again when its size changes.
+    browser.value("window.realFetch = fetch; window.fetch = () => new Promise(() => {}); null")
+    sign_in(browser, "guessed")
+    wait_state(browser, "connecting")
+    browser.resize(1920, 1080)
+    assert browser.value("document.querySelector('.host, .event, .tile, .plot svg, tbody') === null")
+    page = browser.value("document.documentElement.textContent")
+    assert not any(word in page for word in ("dev1", MARKUP, "root", "iB")), page
+    browser.value("window.fetch = realFetch; null")
+    created = subprocess.run([*tokens, "create", "next"], check=True, stdout=subprocess.PIPE, text=True)
+    browser.value(f"location.hash = 'token={created.stdout.strip()}'")
+    wait_state(browser, "live")
+    browser.wait_text("#summary", "6 of 6 up")
+
+
 def dashboard_address(dev: subprocess.Popen[str]) -> str:
     """Reads the JSON lines of `forebay dev` up to the one with the dashboard's address."""
     assert dev.stdout is not None
@@ -102,6 +122,8 @@ def main() -> None:
                 check_content(browser, mount)
                 check_layout(browser)
                 check_sign_in(browser, token)
+                tokens = [forebay, "admin", "token", "--tokens", str(data / "admin/tokens.json")]
+                check_a_refusal_forgets_all_data(browser, tokens)
                 dev.terminate()
                 wait_state(browser, "disconnected")
                 browser.wait_text("#notice", "Showing data from")

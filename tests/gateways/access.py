@@ -164,6 +164,36 @@ def check_an_overwrite_opens_a_file_to_nobody_whom_it_refused():
     assert read(alice, "replaced", "open") == b"new"
 
 
+def check_the_acl_private_closes_an_object_however_it_is_made():
+    directory = new_bucket("canned")
+    sh(f"cd {directory}; install -d -o alice shared; setfacl -m d:u:bob:rw shared")
+    for key in ("open", "replaced", "parts-replaced", "itself"):
+        alice.put_object(Bucket="canned", Key=key, Body=b"old")
+    for key in ("new", "replaced", "shared/new"):
+        alice.put_object(Bucket="canned", Key=key, Body=b"x", ACL="private")
+    for key in ("parts", "parts-replaced"):
+        alice.upload_file("/etc/passwd", "canned", key, {"ACL": "private"}, Config=PARTS)
+    for key, source in (("copy", "open"), ("itself", "itself")):
+        alice.copy_object(Bucket="canned", Key=key, CopySource=f"canned/{source}", ACL="private")
+    for key in ("new", "replaced", "shared/new", "parts", "parts-replaced", "copy", "itself"):
+        assert (directory / key).stat().st_mode & 0o777 == 0o600, key
+        refused("AccessDenied", bob.get_object, Bucket="canned", Key=key)
+    assert read(bob, "canned", "open") == b"old"
+
+
+def check_a_copy_gives_its_group_neither_a_mask_nor_the_rights_of_another_group():
+    directory = new_bucket("masked")
+    sh(f"cd {directory}; chown alice:team .; chmod 2755 .")
+    sources = {"mask": "chmod 600 mask; setfacl -m u:root:r mask", "group": "chgrp alice group; chmod 640 group"}
+    for key, refusal in sources.items():
+        alice.put_object(Bucket="masked", Key=key, Body=b"x")
+        sh(f"cd {directory}; {refusal}")
+        alice.copy_object(Bucket="masked", Key=f"{key}-copy", CopySource=f"masked/{key}")
+        alice.copy({"Bucket": "masked", "Key": key}, "masked", f"{key}-parts", Config=PARTS)
+        for copy in (f"{key}-copy", f"{key}-parts"):
+            refused("AccessDenied", bob.get_object, Bucket="masked", Key=copy)
+
+
 def check_a_directory_with_settings_of_its_own_outlives_its_objects():
     directory = new_bucket("pruned", mode=0o1777)
     changes = ["acl", "bucket", "default", "group", "mode", "quota"]

@@ -64,6 +64,12 @@ def check_a_presigned_url_keeps_its_options():
     assert gateway.send("GET", presigned("GET", "/presigned/k?x-amz-checksum-mode=ENABLED&x-id=GetObject")) == (200, b"new")
 
 
+def check_a_presigned_url_keeps_its_acl():
+    directory = new_bucket("signed-acl")
+    assert gateway.send("PUT", presigned("PUT", "/signed-acl/k?x-amz-acl=private"), b"x")[0] == 200
+    assert (directory / "k").stat().st_mode & 0o777 == 0o600
+
+
 def check_a_download_can_get_a_name_that_is_not_ascii():
     new_bucket("named")
     s3.put_object(Bucket="named", Key="k", ContentDisposition="inline")

@@ -7,7 +7,7 @@ smb() { smbclient //127.0.0.1/team -U alice%pw -c "$1"; }
 server() { systemctl show --value --property MainPID smbd; }
 
 ln -sf /programs/forebay{,d,-site,-client} /usr/bin
-for name in mount.forebay {,u}mount.fuse.forebay; do ln -sf /programs/forebay-client "/sbin/$name"; done
+for name in mount.forebay {,u}mount.fuse{,blk}.forebay; do ln -sf /programs/forebay-client "/sbin/$name"; done
 mkdir -p /etc/forebay /var/log/forebay /run/forebay /run/cluster
 cat >/etc/forebay/site.toml <<END
 schema = 1

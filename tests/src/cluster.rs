@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -31,6 +32,9 @@ pub const DIR: &str = "/run/lab/disk/forebay";
 const UP: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The default of [`ClusterSettings::trusted_network`], which the benchmark sets for all its clusters.
+pub(crate) static TRUSTS_NETWORK: AtomicBool = AtomicBool::new(false);
+
 /// The configuration of a test cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterSettings {
@@ -52,6 +56,8 @@ pub struct ClusterSettings {
     pub metrics: bool,
     /// Whether the filesystem is encrypted.
     pub encrypt: bool,
+    /// Whether the network is declared trusted, so that chunks are not encrypted.
+    pub trusted_network: bool,
     /// The filesystem's organization, if that is not root.
     pub organization: Option<&'static str>,
 }
@@ -76,6 +82,7 @@ impl Default for ClusterSettings {
             log: "info".to_owned(),
             metrics: false,
             encrypt: false,
+            trusted_network: TRUSTS_NETWORK.load(Ordering::Relaxed),
             organization: None,
         }
     }
@@ -141,10 +148,13 @@ impl Cluster {
             .arg(settings.shards.to_string());
         let addresses = self.addresses();
         create.args(&addresses[..addresses.len() - settings.spare]).deadline(QUERY_TIMEOUT).run()?;
+        if settings.trusted_network {
+            self.ask(&["cluster", "auth", "open"])?;
+        }
         Ok(())
     }
 
-    /// Creates credentials and requires TLS, as a new site does. From now on only storage hosts get the cluster key.
+    /// Creates credentials and ends the nodes' use of the key, as a new site does. From now on only storage hosts get the cluster key.
     pub fn secure(&mut self) -> Result<(), LabError> {
         self.ask(&["credential", "init", self.filesystem(), "--dir", crate::paths::DISK])?;
         self.ask(&["cluster", "auth", "enforce"])?;

@@ -169,7 +169,13 @@ fn replace_slurm(tree: &Path, dir: &Path) -> Result<(), LabError> {
 fn sbin(dir: &Path, slurm: Option<&Path>) -> Result<(), LabError> {
     overlay("/usr/sbin", slurm.map(|tree| tree.join("sbin")).as_deref(), &dir.join("sbin"))?;
     let client = Path::new(crate::paths::BIN).join(crate::cluster::CLIENT_PROGRAM);
-    let links = ["mount.forebay", "mount.fuse.forebay", "mount.fuseblk.forebay", "umount.fuse.forebay"];
+    let links = [
+        "mount.forebay",
+        "mount.fuse.forebay",
+        "mount.fuseblk.forebay",
+        "umount.fuse.forebay",
+        "umount.fuseblk.forebay",
+    ];
     let links = links.map(|name| format!("/usr/sbin/{name}"));
     links.iter().try_for_each(|link| symlink(&client, link).context(|| format!("link {link}")))
 }

@@ -43,6 +43,22 @@ attach() { fb fs tier attach "${1:-demo}" cold "file://$COLD" 2>/dev/null; }
 hurry() {
     within 100 says PENDING squeue -h -t all -j "$1" -o %T; sleep 2; scontrol update "job=$1" starttime=now "${@:2}"
 }
+# in_clear 'WORD...' COMMAND...: prints those of the words that this node's packets hold while the command runs.
+in_clear() {
+    python3 -c '
+import socket, subprocess, sys, threading
+link = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
+link.setsockopt(socket.SOL_SOCKET, 33, 1 << 26)  # SO_RCVBUFFORCE
+words, seen, end = sys.argv[1].split(), set(), b"the command has ended"
+def watch():
+    while end not in (packet := link.recv(1 << 17)):
+        seen.update(word for word in words if word.encode() in packet)
+(watcher := threading.Thread(target=watch, daemon=True)).start()
+subprocess.run(sys.argv[2:], check=True, stdout=sys.stderr)
+while watcher.is_alive():
+    socket.socket(socket.AF_INET, socket.SOCK_DGRAM).sendto(end, ("127.0.0.1", 9)), watcher.join(0.1)
+print(*sorted(seen))' "$@"
+}
 as_user() { setpriv --reuid "$1" --regid "$1" --init-groups "${@:2}"; }
 "#;
 

@@ -23,6 +23,7 @@ pub const SITE_FILE: &str = "/etc/forebay/site.toml";
 /// Folder of Prolog and Epilog, on every node.
 const LIBEXEC: &str = "/etc/slurm/forebay";
 const UP: Duration = Duration::from_secs(60);
+const SHARED_BUCKETS: &str = "\n[shared_tier.\"s3://cold\"]\n[shared_tier.\"s3://org-out\"]\n";
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A test's additions to the site configuration.
@@ -34,6 +35,8 @@ pub struct SiteSettings {
     pub site_toml: String,
     /// Whether Slurm runs the burst buffer plugin, for `gate=bb`.
     pub burst_buffer: bool,
+    /// Whether site.toml lacks the lines that share the lab's buckets with all users.
+    pub closed_buckets: bool,
 }
 
 /// A running site.
@@ -54,7 +57,7 @@ impl Site {
     /// Like [`Self::start`], with additions to the configuration.
     pub fn start_with(lab: &Lab, cluster: &Cluster, more: &SiteSettings) -> Result<Self, LabError> {
         let controller = lab.node(CONTROLLER);
-        let text = site_toml(lab, cluster) + &more.site_toml;
+        let text = site_toml(lab, cluster) + &more.site_toml + if more.closed_buckets { "" } else { SHARED_BUCKETS };
         let is_compute = |name: &String| name.starts_with('n');
         let nodes: Vec<Node> = lab.names().iter().filter(|name| is_compute(name)).map(|name| lab.node(name)).collect();
         for node in nodes.iter().chain([&controller]) {

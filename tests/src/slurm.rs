@@ -247,6 +247,10 @@ fn write_config(lab: &Lab, settings: &SlurmSettings, nodes: &[String]) -> Result
             .and_then(|()| fs::write(&path, text))
             .context(|| format!("write {}", path.display()))?;
     }
+    let mailer = lab.shared().join("discard-mail");
+    fs::write(&mailer, "#!/bin/sh\ncat >/dev/null\n")
+        .and_then(|()| fs::set_permissions(&mailer, std::os::unix::fs::PermissionsExt::from_mode(0o755)))
+        .context(|| format!("write {}", mailer.display()))?;
     for (name, program) in nodes.iter().map(|name| (name.as_str(), "slurmd")).chain([(CONTROLLER, "slurmctld")]) {
         let dir = lab.node(name).disk().join(program);
         fs::create_dir_all(&dir).context(|| format!("make {}", dir.display()))?;

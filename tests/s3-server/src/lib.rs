@@ -94,6 +94,7 @@ impl Bucket {
         let is_outdated = differs("if-match", "etag") || differs("x-goog-if-generation-match", "x-goog-generation");
         match request.method.as_str() {
             _ if request.is_listing() => self.list(&request.query),
+            "POST" if creates && self.objects.contains_key(key) => error(412, "PreconditionFailed", ""),
             _ if request.query.contains_key("uploads") || request.query.contains_key("uploadId") => {
                 self.upload(request)
             }

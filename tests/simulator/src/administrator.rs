@@ -45,7 +45,9 @@ impl<'a> Administrator<'a> {
                 if let Err(error) = Box::pin(self.step()).await {
                     tracing::info!("the administrator's work has failed: {error:#}");
                     let window = model().close_window(window);
-                    assert!(window.is_limited || !window.is_calm, "without a fault: {error:#}");
+                    // A node that has lost its power is waited for until its session ends.
+                    let awaits_node = format!("{error:#}").contains("forget-node");
+                    assert!(window.is_limited || !window.is_calm || awaits_node, "without a fault: {error:#}");
                 }
             }
         };

@@ -34,7 +34,7 @@ pub fn measure() -> Result<Vec<Measured>, LabError> {
                 ours.unmount(0).and_then(|()| ours.mount(0))?;
                 rates[2] = write(ours, &folders[1])?;
             }
-            ours.shell(&format!("rm -r {} {SHARED}/data; sync", folders.join(" ")))?;
+            ours.shell(&format!("rm -r {} {SHARED}/data; sync -f {SHARED}", folders.join(" ")))?;
         }
         rounds.push(figures(rates));
     }

@@ -29,7 +29,8 @@ pub fn measure() -> Result<Vec<Measured>, LabError> {
     cold.attach(&cluster)?;
     DATASET.lay(&cold.folder(&lab, "set")?, &lab.shared().join("sums"))?;
     let slurm_conf = "SlurmctldDebug=error\nSlurmdDebug=error\n".to_owned();
-    let site = Site::start_with(&lab, &cluster, &SiteSettings { slurm_conf, ..SiteSettings::default() })?;
+    let settings = SiteSettings { slurm_conf, closed_buckets: true, ..SiteSettings::default() };
+    let site = Site::start_with(&lab, &cluster, &settings)?;
     let input = format!("#FOREBAY in {}/set/ as=set\ntest -d $FOREBAY_IN_SET/ || exit 1", cold.url);
     let run = |lines: &str, tasks| seconds_until_started(&lab, &site, lines, tasks);
     run(&input, 1)?;

@@ -82,6 +82,7 @@ pub fn run(options: &Options) -> Result<(), LabError> {
     if let Some(other) = &options.against {
         return save(options, &against::run(other, options.pairs.unwrap_or(PAIRS))?);
     }
+    crate::cluster::TRUSTS_NETWORK.store(options.trusted_network, std::sync::atomic::Ordering::Relaxed);
     let mut failures = Failures::default();
     // Install before any lab starts: nodes see this machine's programs, which must not change while they run.
     let mut peers = options.peers.clone();

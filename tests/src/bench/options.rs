@@ -127,6 +127,8 @@ pub struct Options {
     pub peers: Vec<Peer>,
     /// Whether to measure Forebay on one storage host too, without redundancy.
     pub one_host: bool,
+    /// Whether Forebay's network is declared trusted, so that its file data is as clear as the peers'.
+    pub trusted_network: bool,
     /// Files that each thread creates, stats, reads and removes. The default is large enough that a client can buffer
     /// only a small fraction of them.
     pub files: u32,
@@ -149,6 +151,7 @@ impl Default for Options {
             only: Vec::new(),
             peers: Vec::new(),
             one_host: false,
+            trusted_network: false,
             files: FILES,
             entries: ENTRIES,
             objects: OBJECTS,
@@ -172,6 +175,7 @@ impl Options {
                 "--against" => options.against = Some(PathBuf::from(value("a folder")?)),
                 "--pairs" => options.pairs = Some(number("--pairs", &value("a number of pairs")?)?),
                 "--one-host" => options.one_host = true,
+                "--trusted-network" => options.trusted_network = true,
                 "--files" => options.files = number("--files", &value("a number of files")?)?,
                 "--entries" => options.entries = number("--entries", &value("a number of files")?)?,
                 "--objects" => options.objects = number("--objects", &value("a number of objects")?)?,

@@ -19,6 +19,7 @@ fn peers_are_a_list_without_repetition() {
     assert_eq!((options.entries, options.files), (20_000, 50));
     assert_eq!(options.only, ["md", "shared"]);
     assert!(options.one_host && !Options::default().one_host);
+    assert!(!options.trusted_network && parse("--trusted-network").expect("valid").trusted_network);
     assert!(options.wants("md") && options.wants("shared") && !options.wants("small") && !options.wants(SCALE));
     assert_eq!(options.json, Some(PathBuf::from("out")));
 }

@@ -49,7 +49,8 @@ fn cost(jobs: usize) -> Result<Cost, LabError> {
     cold.attach(&cluster)?;
     std::fs::write(cold.folder(&lab, "set")?.join("file"), "x\n").context(|| "write the input".into())?;
     let slurm_conf = "SlurmctldDebug=error\nSlurmdDebug=error\nMaxJobCount=20000\nMessageTimeout=100\n".to_owned();
-    let site = Site::start_with(&lab, &cluster, &SiteSettings { slurm_conf, ..SiteSettings::default() })?;
+    let settings = SiteSettings { slurm_conf, closed_buckets: true, ..SiteSettings::default() };
+    let site = Site::start_with(&lab, &cluster, &settings)?;
     let (began, cpu_before) = (Instant::now(), cpu_s(&site)?);
     let script = format!("#!/bin/sh\n#FOREBAY in {}/set/\ntrue\n", cold.url);
     let array = format!("--array=1-{ARRAY_TASKS}");

@@ -1,4 +1,4 @@
-//! Streams with TLS, and on an encrypted filesystem, against those of a node with the cluster key and neither.
+//! Streams with TLS, and on an encrypted filesystem, against those of a node on a trusted network with neither.
 
 use super::fio;
 use super::ours::Ours;
@@ -14,8 +14,10 @@ const METRICS: [(&str, &str); 2] = [("seq_write_1m", "write"), ("seq_read_1m_col
 
 /// Measures the median speeds of each, and their ratios.
 pub fn measure() -> Result<Vec<Measured>, LabError> {
-    let start = |encrypt| Ours::start_as(2, ClusterSettings { encrypt, ..ClusterSettings::default() });
-    let (plain, mut secure, encrypted) = (start(false)?, start(false)?, start(true)?);
+    let start = |encrypt, trusted_network| {
+        Ours::start_as(2, ClusterSettings { encrypt, trusted_network, ..ClusterSettings::default() })
+    };
+    let (plain, mut secure, encrypted) = (start(false, true)?, start(false, false)?, start(true, true)?);
     secure.unmount(0)?;
     secure.at.cluster.secure()?;
     secure.mount(0)?;

@@ -5,8 +5,9 @@ use std::process::ExitCode;
 use forebay_tests::bench::staging::delay;
 use forebay_tests::bench::{self, Options, workload};
 
-const USAGE: &str = "usage: forebay-bench [--peers PEER,...] [--one-host] [--json FILE] [--only GROUP,...] \
-     [--runs N] [--files N] [--entries N] [--objects N]\n       forebay-bench --against BUILD [--pairs N] [--json FILE]";
+const USAGE: &str = "usage: forebay-bench [--peers PEER,...] [--one-host] [--trusted-network] [--json FILE] \
+     [--only GROUP,...] [--runs N] [--files N] [--entries N] [--objects N]\n       \
+     forebay-bench --against BUILD [--pairs N] [--json FILE]";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

@@ -2,30 +2,33 @@
 //! addresses.
 //!
 //! A host that is cut off cannot exchange messages with other hosts. Clients still reach it, which is what makes a
-//! deposed leader dangerous. The forwarder identifies the caller from the unencrypted handshake (see
-//! [`forebay_net::handshake`]).
+//! deposed leader dangerous. The forwarder cannot read TLS, so each caller in this process announces its connections.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Mutex;
 
-use forebay_net::Role;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use forebay_net::{Endpoint, Role};
+use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Size of each side's opening message: magic, version and nonce.
-const HELLO_BYTES: usize = 8 + 2 + 32;
-const PROOF_BYTES: usize = 32;
+/// The caller of each connection, by its two addresses.
+static CALLERS: Mutex<BTreeMap<(SocketAddr, String), Endpoint>> = Mutex::new(BTreeMap::new());
+
+fn note_caller(from: SocketAddr, to: &str, caller: &Endpoint) {
+    CALLERS.lock().expect("no holder panics").insert((from, to.to_owned()), caller.clone());
+}
 
 /// Name of host `n`.
 pub(crate) fn name(n: usize) -> String {
     format!("h{n}")
 }
 
-fn number(name: &[u8]) -> Option<usize> {
-    std::str::from_utf8(name).ok()?.strip_prefix('h')?.parse().ok()
+fn number(name: &str) -> Option<usize> {
+    name.strip_prefix('h')?.parse().ok()
 }
 
 /// The current partition.
@@ -55,6 +58,7 @@ pub(crate) struct Wires {
 
 impl Wires {
     pub fn new() -> Self {
+        forebay_net::simulation::ON_CONNECT.get_or_init(|| note_caller);
         Self { cut: watch::Sender::default(), forwarders: JoinSet::new() }
     }
 
@@ -91,23 +95,17 @@ async fn bridge(mut near: TcpStream, to: usize, target: SocketAddr, mut cut: wat
     let mut far = TcpStream::connect(target).await?;
     near.set_nodelay(true)?;
     far.set_nodelay(true)?;
-    let mut hello = [0; HELLO_BYTES];
-    near.read_exact(&mut hello).await?;
-    far.write_all(&hello).await?;
-    far.read_exact(&mut hello).await?;
-    near.write_all(&hello).await?;
-    let mut endpoint = vec![0; 2];
-    near.read_exact(&mut endpoint).await?;
-    let name_end = endpoint.len() + usize::from(endpoint[1]);
-    endpoint.resize(name_end + PROOF_BYTES, 0);
-    near.read_exact(&mut endpoint[2..]).await?;
-    let from = number(&endpoint[2..name_end]).filter(|_| endpoint[0] == Role::Host as u8);
+    // A caller announces a connection before it sends the first byte.
+    near.peek(&mut [0]).await?;
+    let addresses = (near.peer_addr()?, near.local_addr()?.to_string());
+    let caller = CALLERS.lock().expect("no holder panics").remove(&addresses);
+    let caller = caller.ok_or_else(|| io::Error::other("the caller is not in this process"))?;
+    let from = number(&caller.name).filter(|_| caller.role == Role::Host);
     let apart = |cut: &Cut| from.is_some_and(|from| cut.parts(from, to));
     if apart(&cut.borrow()) {
         return Ok(());
     }
-    far.write_all(&endpoint).await?;
-    let ends = Some((String::from_utf8_lossy(&endpoint[2..name_end]).into_owned(), to));
+    let ends = Some((caller.name, to));
     tokio::select! {
         biased;
         _ = cut.wait_for(|cut| apart(cut) || cut.stalled == ends) => {}

@@ -269,7 +269,8 @@ fn flipped_bit_is_reported_and_served_from_parity() {
 #[test]
 fn truncated_drive_is_reported_and_loses_no_data() {
     let mut at = Mounted::start(1, &ClusterSettings { drive_mib: 1024, ..ClusterSettings::default() }).unwrap();
-    at.run(0, "head -c 20000000 /dev/urandom >big; mkdir d; for i in $(seq 50); do echo $i >d/$i; done; sync").unwrap();
+    at.run(0, "head -c 20000000 /dev/urandom >big; mkdir d; for i in $(seq 50); do echo $i >d/$i; done; sync -f .")
+        .unwrap();
     at.run(0, "find . -type f | xargs sha256sum >/run/lab/shared/sums").unwrap();
     at.lab.expect_logged(&["drive cannot be used; its chunks are served from parity"]);
     at.cluster.kill(&["s6"]).unwrap();

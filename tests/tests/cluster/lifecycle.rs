@@ -12,7 +12,7 @@ fn data_survives_the_death_of_every_process() {
     let mut at = Mounted::start(2, &ClusterSettings { drive_mib: 512, ..ClusterSettings::default() }).unwrap();
     let make = "mkdir -p tree; for i in $(seq 120); do mkdir -p tree/$((i % 9)); head -c $((i * 1009)) /dev/urandom >tree/$((i % 9))/f$i; done
         ln -s f9 tree/0/link; ln tree/1/f1 tree/hard; setfattr -n user.k -v v tree/1/f1; chmod 600 tree/1/f1; head -c 30000000 /dev/urandom >tree/big
-        touch -d '2001-02-03 04:05:06 UTC' tree/2/f2; sync";
+        touch -d '2001-02-03 04:05:06 UTC' tree/2/f2; sync -f .";
     at.run(0, make).unwrap();
     let picture = "find tree -printf '%P %y %m %s %n %u %l\\n' | sort; find tree -type f | sort | xargs sha256sum
         getfattr --only-values -n user.k tree/hard; stat -c %Y tree/2/f2";
@@ -279,5 +279,5 @@ fn mounts_behave_as_usual() {
     // A mount that names the socket takes it from one that has it by default.
     root("umount /mnt/other; mount -t forebay -o $O,node_socket=/run/forebay/node.sock $H/other /mnt/other");
     assert_eq!(socket_holder(), "other");
-    assert_eq!(root("umount -a -t fuse.forebay; grep -c ' fuse.forebay ' /proc/mounts || true"), "0\n");
+    assert_eq!(root("umount -a -t fuse.forebay,fuseblk.forebay; grep -c '[.]forebay ' /proc/mounts || true"), "0\n");
 }

@@ -8,6 +8,7 @@ mod hosts;
 mod killed_again;
 mod lab;
 mod lifecycle;
+mod network;
 mod rdma;
 mod rebuild;
 mod streaming;

@@ -37,7 +37,7 @@ fn long_data_survives_more_host_losses_after_rebuild() {
     assert_eq!((&set["rebuild_delay_ms"], &set["rebuild_bytes_per_sec"]), (&Value::from(2000), &Value::from(64 << 20)));
     let write = "for n in 1 2 3 4 5 6 7 8; do head -c $((n * 3000000 + n)) /dev/urandom >big$n; done; \
                  for n in $(seq 40); do head -c $((n * 900)) /dev/urandom >small$n; done; \
-                 sync; sha256sum big* small* >/run/lab/shared/sums";
+                 sync -f .; sha256sum big* small* >/run/lab/shared/sums";
     at.run(0, write).unwrap();
     let work = Churn::start(&at).unwrap();
     work.wait_progress().unwrap();

@@ -114,8 +114,8 @@ refused 'not deleted.*typo.toml' env -u FOREBAY_HOSTS forebay --site $T/typo.tom
 refused 'not deleted.*typo.toml' env -u FOREBAY_HOSTS FOREBAY_SITE=$T/typo.toml forebay snapshot delete $(<$T/locator)
 fb fs snapshot create demo tuesday; unused=$(fb fs snapshot upload demo tuesday)
 fb credential init demo --dir $T
-forebay --hosts $HOSTS --key $T/stager.key snapshot delete $unused 2>$T/said
-grep 'a credential may not see every filesystem' $T/said
+refused 'a credential may not see every filesystem' forebay --hosts $HOSTS --key $T/stager.key snapshot delete $unused
+fb snapshot delete $unused
 umount $M
 "#,
     );
@@ -126,8 +126,8 @@ umount $M
     run(
         &at,
         r#"
-fb snapshot delete $(<$T/locator) >$T/said 2>&1
-grep 'no host .* accepts a connection' $T/said; grep 'deleted the upload' $T/said
+refused 'no host .* accepts a connection' fb snapshot delete $(<$T/locator)
+says 'deleted the upload' fb snapshot delete $(<$T/locator) --force
 "#,
     );
 }

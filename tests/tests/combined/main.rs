@@ -3,6 +3,7 @@
 mod full;
 mod health;
 mod last_copy;
+mod locks;
 mod mappings;
 mod model;
 mod outages;

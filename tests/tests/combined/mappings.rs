@@ -84,6 +84,17 @@ for turn in range(10):
     os.close(os.open(paths[turn % 2], os.O_RDONLY))
 assert nodes[0][1][0] == 10
 
+# The lock of another file, released in each way.
+paths, locks = both("counter", 4096), both("counter.lock", 0)
+maps = [mapped(path)[1] for path in paths]
+ways = [(lock, unlocks) for lock in (fcntl.flock, fcntl.lockf) for unlocks in (True, False)]
+for turn, (lock, unlocks) in enumerate(way for way in ways for _ in range(10)):
+    fd = os.open(locks[turn % 2], os.O_RDWR)
+    lock(fd, fcntl.LOCK_EX)
+    assert maps[turn % 2][0] == turn, (lock, unlocks, turn)
+    maps[turn % 2][0] += 1
+    lock(fd, fcntl.LOCK_UN) if unlocks else os.close(fd)
+
 def count(path):
     fd, mapping = mapped(path)
     for _ in range(100):
@@ -93,6 +104,23 @@ def count(path):
 paths = both("racing", 4096)
 together(*[lambda path=path: count(path) for path in paths])
 assert read(paths[0])[0] == 200
+"#,
+    );
+}
+
+#[test]
+fn a_mapping_made_after_much_io_undoes_no_other_store() {
+    check(
+        r#"
+size = 80 << 20
+paths = both("late", size)
+fd = os.open(paths[0], os.O_RDWR)
+for offset in range(0, size, 1 << 20): os.pwrite(fd, b"." * (1 << 20), offset)
+os.fsync(fd), os.pread(fd, size, 0)
+late, other = mmap.mmap(fd, 0), mapped(paths[1])[1]
+for offset in 0, size - 4096: late[offset], other[offset + 1] = b"ab"
+other.flush(), late.flush()
+assert [other[offset : offset + 3] for offset in (0, size - 4096)] == [b"ab."] * 2
 "#,
     );
 }

@@ -6,7 +6,7 @@ use forebay_tests::{ClusterSettings, Mounted};
 use crate::scenario::{run, run_on, small, start};
 
 /// Runs a Python program beside two mounts, `A` and `B`. Inside `with paused():`, the client of `A` is stopped.
-fn with_two_mounts(at: &Mounted, program: &str) {
+pub fn with_two_mounts(at: &Mounted, program: &str) {
     const START: &str = r#"
 import contextlib, errno, fcntl, mmap, os, signal, subprocess, sys
 from pathlib import Path
@@ -65,6 +65,42 @@ for top in B, A:
 }
 
 #[test]
+fn a_returning_node_appends_at_the_end_and_keeps_the_rights_that_it_had() {
+    let at = start();
+    at.lab.expect_logged(provoked::CLIENT_PAUSE);
+    with_two_mounts(
+        &at,
+        r#"
+def append(path, data):
+    with open(path, "ab", 0) as file: file.write(data)
+(A / "d").mkdir(), os.chown(A / "d", 4242, 4242)
+names = "d/closed", "d/open", "d/large", "d/rotated", "d/mixed"
+for name in names: (A / name).write_bytes(b"old\n")
+large = os.urandom(MIB // 2)
+subprocess.run(["forebay", "local", "sync"], check=True)
+subprocess.run(["sh", "-c", "for n in 1 2 3; do echo $n >result$n; done"], cwd=A / "d", user=4242, group=4242, umask=0o22, check=True)
+held = [open(A / name, "ab", 0) for name in names[1:]]
+for file, data in zip(held, (b"a longer line\n", large, b"kept\n", b"tail\n")): file.write(data)
+head = os.open(A / "d/mixed", os.O_WRONLY)
+os.write(head, b"new")
+append(A / "d/closed", b"one\n"), append(A / "d/closed", b"two\n")
+with paused():
+    for name in names: append(B / name, b"b\n")
+    os.truncate(B / "d/rotated", 0), os.chmod(B / "d", 0o555)
+for file in held: os.fsync(file), file.close()
+subprocess.run(["forebay", "local", "sync"], check=True)
+for top in B, A:
+    closed, *found = [(top / name).read_bytes() for name in names]
+    assert closed in (b"old\nb\none\ntwo\n", b"old\none\ntwo\nb\n", b"old\none\nb\ntwo\n"), closed
+    assert found == [b"old\nb\na longer line\n", b"old\nb\n" + large, b"kept\n", b"new\nb\ntail\n"], [it[:30] for it in found]
+    for n in 1, 2, 3:
+        assert ((top / f"d/result{n}").read_text(), (top / f"d/result{n}").stat().st_mode) == (f"{n}\n", 0o100644)
+"#,
+    );
+    at.check_sound().unwrap();
+}
+
+#[test]
 fn a_returning_node_reads_what_another_has_written_over_its_buffers() {
     let at = start();
     at.lab.expect_logged(provoked::CLIENT_OUTAGE);
@@ -91,38 +127,19 @@ fn a_conflict_drops_only_its_bytes_and_is_reported_everywhere() {
         &at,
         r#"
 (A / "d").mkdir()
-one, two, other, image = create(A / "d/f"), create(A / "d/f"), create(A / "d/other"), create(A / "image")
-logged = create(A / "d/logged")
-fcntl.flock(logged, fcntl.LOCK_EX), fcntl.flock(image, fcntl.LOCK_EX)
+one, two, other = create(A / "d/f"), create(A / "d/f"), create(A / "d/other")
 mapped = create(A / "mapped")
 os.write(mapped, b"." * 4096), os.fsync(mapped)
 stores = mmap.mmap(mapped, 4096)
 stores[:3] = b"aaa"
 os.write(one, b"a" * MIB), os.write(other, b"kept")
-# The close puts this write into the operation log.
-os.write(logged, b"late"), os.close(os.dup(logged))
 with paused():
     patch(B / "d/f", 1000, b"bb"), patch(B / "mapped", 1, b"b")
-    with open(B / "d/logged", "r+b") as taken:
-        fcntl.flock(taken, fcntl.LOCK_EX)
-        seen_under_lock = taken.read()
-    with open(B / "image", "r+b") as taken:
-        fcntl.flock(taken, fcntl.LOCK_EX), taken.write(b"b" * MIB)
-
-# The first of these begins before the client knows that its lock is gone.
-fails(os.ftruncate, image, 0), fails(os.posix_fallocate, image, 0, 2 * MIB), fails(os.pwrite, image, b"a", 0)
-fails(os.copy_file_range, other, image, 4, 0, 0)
-import ctypes
-KEEP_SIZE_AND_PUNCH_HOLE = 3
-assert ctypes.CDLL(None).fallocate(image, KEEP_SIZE_AND_PUNCH_HOLE, ctypes.c_long(0), ctypes.c_long(MIB)) == -1
-assert (B / "image").read_bytes() == b"b" * MIB
 
 subprocess.run(["true"], check=True)
 fails(os.fsync, one), fails(os.close, two), os.fsync(one), os.fsync(other)
 assert [subprocess.run(["sync", A / "d/f"]).returncode for _ in range(2)] == [1, 0]
 assert (B / "d/f").read_bytes() == b"a" * 1000 + b"bb" + b"a" * (MIB - 1002)
-assert (B / "d/logged").read_bytes() == seen_under_lock
-(B / "d/logged").unlink()
 assert (B / "d/other").read_bytes() == b"kept"
 fails(stores.flush)
 assert (B / "mapped").read_bytes()[:4] == b"aba."
@@ -168,9 +185,10 @@ assert copy.read_text() == "result" and synced == (copy.parent.name == "out"), c
 fn wait_through_outage(more_secs: u32) {
     let at = Mounted::start(2, &small()).unwrap();
     at.lab.expect_logged(provoked::CLIENT_PAUSE);
+    at.lab.expect_logged(&["gave up a snapshot"]);
     let other = |script: &str| run_on(&at.cluster, at.client(1), script);
     at.cluster.unmount(at.client(0)).unwrap();
-    at.cluster.mount_command(at.client(0), ",hard,timeo=5").run().unwrap();
+    at.cluster.mount_command(at.client(0), ",timeo=5").run().unwrap();
     other("noise $M/input 3M; mkdir $T/want; head -c 600000 /dev/urandom | split -b 3000 - $T/want/");
     run(
         &at,
@@ -189,10 +207,11 @@ exec 3>&- 4<&-
     run(&at, "status=0; timeout 7 mkdir $M/killed || status=$?; test $status = 124");
     at.wait_status("the session is dormant", |status| !status["sessions"].to_string().contains("\"c1\"")).unwrap();
     // The length of the outage is the input of this test.
-    other(&format!("fb fs snapshot create demo meanwhile; sleep {more_secs}; test ! -e $T/done"));
+    other(&format!("refused 'node c1' fb fs snapshot create demo meanwhile; sleep {more_secs}; test ! -e $T/done"));
     run(&at, "mend");
     other(r#"(within 90 test -e $T/done) || fail "$(<$T/said)"; diff -r $T/want $M/d/want >&2; cmp $T/read $M/input"#);
     assert_eq!(other("cat $M/log"), "before\nafter\n");
+    other("fb fs snapshot create demo later; diff -r $T/want $M/.snapshots/later/d/want >&2");
     at.check_sound().unwrap();
 }
 

@@ -102,3 +102,21 @@ kill $holder
 "#,
     );
 }
+
+/// The access time is the only trace of a use that outlasts a failover.
+#[test]
+fn copies_and_reads_through_any_mount_set_the_access_time() {
+    run(
+        &start(),
+        r#"
+for name in copied noatime ro; do noise $M/$name 1M; touch -d 2001-01-01 $M/$name; done; remount
+is_used() { (($(stat -c %X $M/$1) > 1700000000)); }
+python3 -c "import os; os.copy_file_range(os.open('$M/copied', os.O_RDONLY), os.open('$M/copy', os.O_CREAT | os.O_WRONLY), 1 << 20)"
+mount_fs demo /mnt/noatime noatime; cat /mnt/noatime/noatime >/dev/null
+fb credential create viewer --role node --file $T/viewer.key; fb fs access add demo --credential viewer --ro
+KEY=$T/viewer.key mount_fs demo /mnt/ro; cat /mnt/ro/ro >/dev/null
+for name in copied noatime ro; do within 40 is_used $name; done
+umount /mnt/noatime /mnt/ro
+"#,
+    );
+}

@@ -90,7 +90,7 @@ fn every_kind_of_mount_is_restarted() {
             mkdir -p $M/below/deep /mnt/bound /mnt/front; mount --bind $M/below /mnt/bound
             mount_fs demo/below /mnt/part {blkdev}export,metrics=127.0.0.1:9441
             core=$(grep -oP 'Cpus_allowed_list:\s*\K\d+' /proc/self/status)
-            forebay-client --foreground $HOSTS/demo /mnt/front -o key=$KEY,node_socket=none,cores=$core,memory=256MiB \
+            forebay-client --foreground $HOSTS/demo /mnt/front -o key=$KEY,node_socket=none,blkdev=off,cores=$core,memory=256MiB \
                 &>>$LOG/more-forebay-client.log &
             within 30 mountpoint -q /mnt/front
             cd /mnt/part/deep; exec 4>part 5>/mnt/front/below/front; echo a >&4; echo a >&5
@@ -123,7 +123,7 @@ fn long_an_outage_refuses_a_restart_or_is_waited_out() {
     with_functions(
         &at,
         &format!(
-            r#"{NETWORK}mount_fs demo /mnt/b timeo=3,hard; exec 3>/mnt/b/open; echo one >&3
+            r#"{NETWORK}mount_fs demo /mnt/b timeo=3; exec 3>/mnt/b/open; echo one >&3
             cut_off; refused 'cannot take over' restart /mnt/b; mend; echo two >&3; sync /mnt/b/open
 
             # A request is in flight when the pause begins.
@@ -155,7 +155,8 @@ fn long_a_late_successor_reports_what_was_lost_and_a_hung_one_fails_the_mount() 
         within 30 test -e $T/closed; restart /mnt/b --program $T/late; wait $!
         for again in no yes; do
             refused 'Input/output error' bash -c 'echo late >&3'
-            echo fine >&4; ! flock -n $M/kept true || fail "a lock is lost that no other node has wanted"
+            refused 'Input/output error' bash -c 'echo late >&4'
+            ! flock -n $M/kept true || fail "a lock is lost that no other node has wanted"
             test $(</mnt/b/cached) = new
             restart /mnt/b --program $real
         done

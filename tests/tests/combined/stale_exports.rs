@@ -26,6 +26,11 @@ assert ctypes.CDLL(None).renameat2(AT_FDCWD, b"aside", AT_FDCWD, b"source", RENA
 ')
 "#;
 
+const IS_LEFT_UNFINISHED: &str = r#"
+fb fs recall demo /old; within 120 fb fs tier detach demo cold
+test "$(find $COLD/out -type f)" = $COLD/out/_forebay_manifest.json; grep -q '"unfinished"' $COLD/out/_forebay_manifest.json
+"#;
+
 /// The paused host is the first choice of a third of the tasks. With over 128 files, it also has shares of the others.
 fn a_paused_host_does_not_replace_later_results(files: u32, exports: u32) {
     let mut at = start();
@@ -119,7 +124,7 @@ sleep 10
 "#,
     );
     run(&at, UNBLOCK);
-    run(&at, "fb fs recall demo /old; within 120 fb fs tier detach demo cold; test -z \"$(find $COLD/out -type f)\"");
+    run(&at, IS_LEFT_UNFINISHED);
 }
 
 #[test]
@@ -136,5 +141,5 @@ kill $command; wait $command || test $? = 143
 "#,
     );
     run(&at, UNBLOCK);
-    run(&at, "fb fs recall demo /old; within 120 fb fs tier detach demo cold; test -z \"$(find $COLD/out -type f)\"");
+    run(&at, IS_LEFT_UNFINISHED);
 }

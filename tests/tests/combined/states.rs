@@ -214,7 +214,7 @@ fn go_through(at: &mut Mounted, states: &[State], logged: &[&'static str]) {
             _ => on_host(at, fault, when != Running, when == Stopped),
         }
         check(at, &format!("is_noticed() {{ {noticed}; }}; within 90 is_noticed"));
-        check(at, "within 60 mount_fs demo $M timeo=20; cmp $T/want $M/hot");
+        check(at, "within 60 mount_fs demo $M soft,timeo=20; cmp $T/want $M/hot");
         // Status 1 means that the bytes differ.
         check(at, "cmp $T/want $M/cold || test $? = 2");
         if when == Elsewhere {

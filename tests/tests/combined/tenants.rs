@@ -106,15 +106,16 @@ mv $repository $repository.away; refused "$first: all files: its manifest is gon
 # Without receipts, the uploads are as an earlier release has left them.
 rm ${repository/\/snapshots/}/receipts/*; fb scrub
 rm $second; refused "$second: all files: its manifest is gone" fb scrub; { fb alerts || true; } | grep upload-damaged
-forebay snapshot delete $(<two) --master-key both; fb scrub
+fb snapshot delete $(<two) --master-key both; fb scrub
 rm $first; refused 'every manifest is gone' fb scrub
-forebay snapshot delete $(<one); fb scrub
+fb snapshot delete $(<one); fb scrub
 "#,
     );
     at.lab.expect_logged(provoked::HOST_OUTAGE);
     at.cluster.kill(&["s3"]).unwrap();
     at.cluster.wait_down(&["s3"], Duration::from_secs(60)).unwrap();
     run(&at, "refused 'down .s3. may need an earlier master key' fb fs keys --master-key $T/both");
+    run(&at, "refused 's3.*--force' fb fs rewrap; says 'missed it.*s3' fb fs rewrap --force");
 }
 
 #[test]
@@ -127,7 +128,7 @@ fn an_upload_that_outlasts_a_rewrap_needs_only_the_new_key() {
     run(
         &at,
         r#"attach; noise $M/file 100K; fb fs snapshot create demo one
-        locator=$(field 'j["locator"]' fs snapshot upload demo one); forebay snapshot delete $locator
+        locator=$(field 'j["locator"]' fs snapshot upload demo one); fb snapshot delete $locator
         echo $locator >$T/locator; path=${locator#file://}; echo ${path%/uploads/*}/objects >$T/objects; mkdir -p $(<$T/objects)"#,
     );
     // The store is full, so the upload waits.

@@ -46,6 +46,7 @@ echo changed >"$O/f"; smb bob "get f $T/new"; test "$(cat $T/new)" = changed
 within 20 smb bob "get @GMT-2026.01.02-15.00.00/f $T/old"; cmp $T/data $T/old
 noise "$O/out/12:30/a:*?<>|.log" 1K; mkdir $T/got; smb bob "lcd $T/got; recurse; prompt; mget out"; cmp "$O"/out/*/* $T/got/out/*/*
 for version in '' @GMT-2026.01.02-15.00.00/; do test $(smb bob "ls ${version}odd/*" | grep -c '^  [az]') = 21; done; test $(ls $M/our*/odd | wc -l) = 22
+cp /bin/ls $T/smbd; for dir in $M/our*/odd $M/.snapshots/*/our*/odd "$O/odd"; do test $($T/smbd "$dir" | wc -l) = 22; done
 from_macos=$'12\xef\x80\xa230'; noise "$O/$from_macos" 1K; smb bob "get $from_macos $T/new"; cmp "$O/$from_macos" $T/new
 setfacl -m u:bob:- "$O/f"; refused ACCESS_DENIED smb bob "get f $T/new"; refused ACCESS_DENIED smb root ls
 refused ACCESS_DENIED smbclient //$(getent hosts c1 | cut -d ' ' -f 1)/team -U alice%pw -c ls

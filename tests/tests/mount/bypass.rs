@@ -20,8 +20,9 @@ const SMALL_BYTES: u64 = 100 << 10;
 const LARGE_BYTES: u64 = (5 << 20) + 4321;
 const DATASET_BYTES: u64 = 8 * SMALL_BYTES + 2 * LARGE_BYTES;
 
+/// Only on a trusted network are reads received in place.
 fn settings() -> ClusterSettings {
-    ClusterSettings { shards: 2, ..ClusterSettings::small() }
+    ClusterSettings { shards: 2, trusted_network: true, ..ClusterSettings::small() }
 }
 
 /// Two clients, the scripts in the shared folder, and a frozen dataset of alice.

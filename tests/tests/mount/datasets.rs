@@ -177,7 +177,7 @@ fn the_dataset_mount_comes_and_goes_with_the_main_mount() {
     let at = start();
     at.lab.expect_logged(&["jobs will read their inputs through the main mount", "cannot mount datasets on"]);
     let root = |script: &str| at.client(1).shell(&User::root(), script).unwrap();
-    let mounted = || root("grep fuse.forebay /proc/mounts | cut -d' ' -f2 | xargs").trim().to_owned();
+    let mounted = || root("grep -E 'fuse(blk)?.forebay' /proc/mounts | cut -d' ' -f2 | xargs").trim().to_owned();
     let mount = |options: &str| at.cluster.mount_command(at.client(1), options).output().unwrap();
     let unmount = || {
         at.cluster.unmount(at.client(1)).unwrap();

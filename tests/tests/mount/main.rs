@@ -7,6 +7,7 @@ mod dedup;
 mod export_rules;
 mod killed_client;
 mod large_jobs;
+mod limits;
 mod memory;
 mod mpi;
 mod never_hangs;

@@ -1,5 +1,5 @@
 //! Nothing on a node hangs forever. With every storage host dead, a signal interrupts a blocked process, the timeout
-//! fails any other, and the filesystem can be unmounted.
+//! of a soft mount fails any other, and the filesystem can be unmounted.
 
 use std::time::{Duration, Instant};
 
@@ -161,12 +161,14 @@ fn every_wait_ends_with_every_host_dead() {
     let mut at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     at.lab.expect_logged(&PROVOKED);
     remount(&at, 0, ",timeo=600");
-    remount(&at, 1, &format!(",timeo={}", TIMEO.as_secs()));
+    remount(&at, 1, &format!(",soft,timeo={}", TIMEO.as_secs()));
     let (patient, hasty) = (at.client(0).clone(), at.client(1).clone());
     hasty
         .shell(
             &User::root(),
-            &format!("mkdir {MOUNT}/x; head -c 3000000 /dev/urandom | tee /run/lab/shared/f >{MOUNT}/x/f; sync"),
+            &format!(
+                "mkdir {MOUNT}/x; head -c 3000000 /dev/urandom | tee /run/lab/shared/f >{MOUNT}/x/f; sync -f {MOUNT}"
+            ),
         )
         .unwrap();
     let killed = users(&patient, "killed");
@@ -301,11 +303,12 @@ while True:
 
 #[test]
 fn hung_hosts_time_out_like_dead_ones() {
-    let mut at = Mounted::start(1, &ClusterSettings::small()).unwrap();
+    let mut at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     at.lab.expect_logged(&PROVOKED);
     // The leader of the cluster group logs this warning when it resumes.
     at.lab.expect_logged(&["this host stalled"]);
-    remount(&at, 0, &format!(",timeo={}", TIMEO.as_secs()));
+    remount(&at, 0, &format!(",soft,timeo={}", TIMEO.as_secs()));
+    remount(&at, 1, &format!(",timeo={}", TIMEO.as_secs()));
     let node = at.client(0).clone();
     node.shell(&User::root(), &format!("head -c 3000000 /dev/urandom >{MOUNT}/f; sync {MOUNT}/f")).unwrap();
     // A stopped daemon's socket still accepts connections and requests, but it never replies.
@@ -318,7 +321,11 @@ fn hung_hosts_time_out_like_dead_ones() {
     for script in [format!("dd if={MOUNT}/f of=/dev/null bs=1M iflag=direct"), format!("mkdir {MOUNT}/d")] {
         fails_in_time(&node, &script);
     }
-    unmounts_without_a_flush(&node);
+    std::thread::scope(|scope| {
+        // A hard mount can be unmounted too.
+        scope.spawn(|| unmounts_without_a_flush(at.client(1)));
+        unmounts_without_a_flush(&node);
+    });
     for host in at.cluster.names() {
         at.cluster.daemon(&host).signal(Signal::SIGCONT).unwrap();
     }
@@ -329,7 +336,7 @@ fn hung_hosts_time_out_like_dead_ones() {
 #[test]
 fn cross_shard_rename_over_a_new_file_does_not_deadlock() {
     let at = Mounted::start(1, &ClusterSettings::small()).unwrap();
-    remount(&at, 0, &format!(",timeo={}", TIMEO.as_secs()));
+    remount(&at, 0, &format!(",soft,timeo={}", TIMEO.as_secs()));
     // Top-level directories are spread over the shards, and the last of many new entries get the longest entry timeout.
     let script = format!(
         "set -e; cd {MOUNT}; for i in $(seq 8); do

@@ -60,7 +60,7 @@ if sys.argv[1] == "take":
     os.makedirs("h/deep")
     for name in names[2:]: open(name, "w").write(name)
     pickle.dump({name: handle_of(name) for name in names}, open("/run/lab/shared/handles", "wb"))
-    os.sync()
+    assert libc.syncfs(os.open(".", os.O_RDONLY)) == 0
 else:
     handles = pickle.load(open("/run/lab/shared/handles", "rb"))
     fd = open_handle(handles["h/deep/f"], os.O_RDWR)
@@ -292,6 +292,35 @@ fn long_closed_files_survive_a_crash_after_umount_or_local_sync() {
     }
 }
 
+/// Uses `syncfs`, because `sync` would wait for the paused clients of other tests too.
+#[test]
+fn closed_files_survive_a_crash_after_syncfs() {
+    let at = start();
+    at.lab.expect_logged(&["cannot create a loop device"]);
+    let node = at.client(0);
+    let root = |script: &str| node.shell(&User::root(), script).unwrap();
+    if root("losetup -f >/dev/null && printf '6.18\\n%s\\n' $(uname -r) | sort -CV || echo cannot").contains("cannot") {
+        return forebay_skip::skipped("fuse-syncfs", "syncfs needs Linux 6.18 and loop devices");
+    }
+    let write = write_small_files("/mnt/forebay/d");
+    root(&format!(
+        "device=/sys/dev/block/$(mountpoint -d /mnt/forebay); used_by() {{ cat $device/diskseq 2>/dev/null || true; }}
+        first=$(used_by); client=$(pgrep -nx forebay-client); guard=$(pgrep -P $client)
+        {write}; sync -f /mnt/forebay; kill -STOP $client $guard
+        # A lazy unmount does not wait for the client, and a kill leaves no loop device.
+        umount -l /mnt/forebay; kill -KILL $guard $client
+        while test -n \"$first\" -a \"$(used_by)\" = \"$first\"; do sleep 0.1; done"
+    ));
+    at.run(1, "cat ../d/* | cmp - <(seq 100000 199999)").unwrap();
+
+    // A node without loop devices mounts all the same.
+    root("mount --bind /dev/null /dev/loop-control");
+    let refused = at.cluster.mount_command(node, ",blkdev=on").run().unwrap_err().to_string();
+    assert!(refused.contains("cannot create a loop device"), "{refused}");
+    at.cluster.mount(node).unwrap();
+    assert_eq!(root("findmnt -no FSTYPE /mnt/forebay"), "fuse.forebay\n");
+}
+
 /// Makes a bare system call on the mount, and kills the client as soon as it returns.
 const CALL_THEN_KILL: &str = r#"
 import ctypes, os, signal, sys
@@ -315,7 +344,7 @@ fn long_blkdev_makes_the_umount_and_syncfs_calls_durable() {
     let mount = || {
         root(&format!("{forebay} local umount --force /mnt/forebay || true"));
         root("while pgrep -x forebay-client >/dev/null; do sleep 0.1; done");
-        at.cluster.mount_command(node, ",blkdev,journal=off").run().unwrap();
+        at.cluster.mount_command(node, ",blkdev=on,journal=off").run().unwrap();
     };
     for call in ["umount", "syncfs"] {
         mount();

@@ -280,6 +280,24 @@ assert len(found) == 800 and [line for line in found if line.startswith(b"%d " %
     );
 }
 
+/// The kernel ends a request at 256 pieces of memory, which are the pages that each buffer touches.
+#[test]
+fn the_largest_appends_stay_whole_from_unaligned_buffers() {
+    race(
+        r#"
+LARGE, log = 1020 << 10, os.open("log", os.O_CREAT | os.O_WRONLY | os.O_APPEND)
+def line(rank, size): return b"%d" % rank * (size - 1) + b"\n"
+for n in range(4):
+    together()
+    os.write(log, memoryview(b"x" + line(rank, LARGE))[1:])
+    os.writev(log, [line(rank, 1280)[at:at + 10] for at in range(0, 1280, 10)])
+together()
+found = open("log", "rb").readlines()
+assert sorted(found) == sorted(line(rank, size) for rank in range(4) for size in (LARGE, 1280) for n in range(4))
+"#,
+    );
+}
+
 /// A reader at the end of a log must not see zeros, or its own node's lines in place of the other node's.
 #[test]
 fn tailing_a_log_reads_correct_data() {

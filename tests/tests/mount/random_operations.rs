@@ -233,7 +233,7 @@ impl Drop for OnFailure<'_> {
     }
 }
 
-fn seed() -> u64 {
+pub(crate) fn seed() -> u64 {
     let drawn = || std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     let seed = std::env::var("FOREBAY_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or_else(drawn);
     println!("FOREBAY_SEED={seed}");

@@ -312,7 +312,7 @@ fn file_stays_openable_while_being_replaced() {
 fn deferred_close_does_not_delay_deletion() {
     let at = start();
     let mut reader = Hand::on(&at, 1);
-    at.run(0, "head -c 100k /dev/urandom >held; cp held read; sync").unwrap();
+    at.run(0, "head -c 100k /dev/urandom >held; cp held read; sync -f .").unwrap();
     reader.does("open h alice/held O_RDONLY");
     reader.does("open r alice/read O_RDONLY");
     reader.does("close r");
@@ -336,7 +336,7 @@ fn deferred_close_does_not_delay_deletion() {
 fn read_cache_is_used_and_never_stale() {
     const MIB: u64 = 1 << 20;
     let at = start();
-    at.run(0, "mkdir set; head -c 20M /dev/urandom >set/big; seq 900000 >set/text; for n in $(seq 40); do head -c ${n}k /dev/urandom >set/$n; done; sync")
+    at.run(0, "mkdir set; head -c 20M /dev/urandom >set/big; seq 900000 >set/text; for n in $(seq 40); do head -c ${n}k /dev/urandom >set/$n; done; sync -f .")
         .unwrap();
     at.cluster.unmount(at.client(1)).unwrap();
     let refused = at.cluster.mount_command(at.client(1), ",cache=/none,cache_size=64MiB").output().unwrap();
@@ -364,7 +364,7 @@ fn read_cache_is_used_and_never_stale() {
         Ok(if hits >= 20 * MIB && missed <= MIB { wait::Seen::Yes(()) } else { wait::Seen::NotYet(told) })
     })
     .unwrap();
-    at.run(0, "printf new | dd of=set/big conv=notrunc bs=1 seek=5000000 status=none; rm set/7; head -c 7k /dev/urandom >set/7; sync").unwrap();
+    at.run(0, "printf new | dd of=set/big conv=notrunc bs=1 seek=5000000 status=none; rm set/7; head -c 7k /dev/urandom >set/7; sync -f .").unwrap();
     at.run(1, forget).unwrap();
     assert_eq!(at.run(1, sums).unwrap(), at.run(0, sums).unwrap());
 }

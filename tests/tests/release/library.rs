@@ -17,6 +17,9 @@ fn start() -> Mounted {
     let library = built_release().join(LIBRARY);
     let settings = ClusterSettings { shards: 2, ..ClusterSettings::small() };
     let at = Mounted::start(2, &settings).unwrap();
+    // That library attaches no channel to a mount on a loop device.
+    at.cluster.unmount(at.client(OLD)).unwrap();
+    at.cluster.mount_command(at.client(OLD), ",blkdev=off").run().unwrap();
     std::fs::copy(library, at.lab.shared().join(LIBRARY)).unwrap();
     let install = format!("mount --bind {}/{LIBRARY} {}/{LIBRARY}", paths::SHARED, paths::BIN);
     at.client(OLD).shell(&User::root(), &install).unwrap();
@@ -60,7 +63,10 @@ fn check_c_api(at: &Mounted) {
 /// A client with a read cache has the library fetch small frozen files whole.
 fn check_small_reads(at: &Mounted) {
     at.cluster.unmount(at.client(OLD)).unwrap();
-    at.cluster.mount_command(at.client(OLD), &format!(",cache={},cache_size=64MiB", paths::DISK)).run().unwrap();
+    at.cluster
+        .mount_command(at.client(OLD), &format!(",blkdev=off,cache={},cache_size=64MiB", paths::DISK))
+        .run()
+        .unwrap();
     run(at, "cd $SET; python3 -B /run/lab/shared/reads.py $SOURCE");
 }
 

@@ -27,6 +27,7 @@ fn assert_complete(folder: &tempfile::TempDir, list: &str) {
         "/usr/sbin/mount.fuse.forebay",
         "/usr/sbin/mount.fuseblk.forebay",
         "/usr/sbin/umount.fuse.forebay",
+        "/usr/sbin/umount.fuseblk.forebay",
         "/usr/libexec/forebay/prolog",
         "/usr/lib64/slurm/spank_forebay.so",
         "/usr/lib/systemd/system/forebayd@.service",

@@ -250,7 +250,7 @@ fn long_requeued_job_keeps_its_scratch_and_delivers_once() {
     let body = format!(
         "if [ \"${{FOREBAY_RESUMED:-0}}\" = 0 ]; then
             dd if=/dev/zero of=$FOREBAY_WORK/big bs=1M count=48 conv=fsync 2>&1 | grep 'Disk quota exceeded' || exit 7
-            rm $FOREBAY_WORK/big; echo first >$FOREBAY_WORK/state; sync; touch /run/lab/shared/began; sleep 600
+            rm $FOREBAY_WORK/big; echo first >$FOREBAY_WORK/state; sync -f $FOREBAY_WORK; touch /run/lab/shared/began; sleep 600
         fi
         grep -q first $FOREBAY_WORK/state || exit 1\n{WORK}{RECORD}"
     );

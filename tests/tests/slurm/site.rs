@@ -163,6 +163,10 @@ fn the_doctor_finds_what_is_broken(at: &mut Stage) {
         at.cluster.restart(&[host]).unwrap();
     }
     let unreadable = r#"within 60 says writes-blocked fb alerts; field 'j["redundancy"]["unreadable_groups"]' status"#;
-    assert_eq!(script::run(&at.cluster, &ctl, unreadable, SOON).unwrap().trim(), "0", "its few bytes are inline");
+    assert_eq!(
+        script::run(&at.cluster, &ctl, unreadable, SOON).unwrap().trim(),
+        "4",
+        "the groups that have no drive left"
+    );
     assert_eq!(at.doctor("n1").1, ["plugin", "submission", "hooks", "storage", "commands"], "all hosts are up");
 }

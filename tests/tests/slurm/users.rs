@@ -79,6 +79,7 @@ fn users_are_kept_apart_and_can_act() {
     a_parked_output_is_mailed_and_redirected(&at);
     an_interactive_job_hears_of_its_typo(&at);
     a_credential_serves_only_its_request(&at);
+    the_network_shows_neither_request_nor_reply(&at);
     status_names_a_store_that_is_down(&mut at);
 }
 
@@ -150,6 +151,14 @@ fn an_interactive_job_hears_of_its_typo(at: &Stage) {
     let said = || fs::read_to_string(&log).unwrap();
     assert!(wait::until_true("srun shows it", SOON, || said().contains("E-IN-404")).is_ok(), "{}", said());
     srun.kill().unwrap();
+}
+
+/// The stager's greeting shows that the packets are seen.
+fn the_network_shows_neither_request_nor_reply(at: &Stage) {
+    let ask = format!("forebay --site {SITE_FILE} job status 98765432 2>&1 | grep E-JOB-UNKNOWN");
+    let watch = format!("in_clear 'forebay-stagerd 98765432 E-JOB-UNKNOWN' bash -c '{ask}'");
+    let shown = forebay_tests::script::run(&at.cluster, &at.lab.node("n1"), &watch, SOON);
+    assert_eq!(shown.unwrap(), "forebay-stagerd\n");
 }
 
 /// A valid credential that was made for something else, such as another service, authenticates no request.

@@ -293,6 +293,31 @@ fn a_late_recovery_keeps_the_writes_and_locks_of_another_node() {
     });
 }
 
+/// The other node's flags cut one write into more extents than a commit may have, so the shard refuses it.
+#[test]
+fn a_refused_commit_is_stored_in_pieces() {
+    crate::simulate(async || {
+        let world = Testbed::start(ONE_SHARD).await;
+        let other = world.mount("other").await;
+        let dir = directory(&other, b"dir").await;
+        let ino = make(&other, dir, "table", "....".into()).await;
+        let mut wanted = Vec::from(pattern(100_000, 1));
+        let client = Client::start(&world, async move |fs, _| {
+            fs.open(ROOT, ino, true, true).await.unwrap();
+            fs.write(ino, 0, pattern(100_000, 1)).await.unwrap();
+        });
+        let client = client.kill_after(1, Duration::ZERO).await;
+        other.open(ROOT, ino, true, true).await.unwrap();
+        for at in (5..wanted.len()).step_by(10) {
+            wanted[at] = !wanted[at];
+            other.write(ino, at as u64, vec![wanted[at]].into()).await.unwrap();
+        }
+        other.fsync(ino).await.unwrap();
+        client.recover(&world).await;
+        assert!(read(&other, dir, "table").await == wanted);
+    });
+}
+
 #[test]
 fn logged_commits_are_recovered_after_all_their_slots_have_moved() {
     crate::simulate(async || {

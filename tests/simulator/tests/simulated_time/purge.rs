@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use forebay_client::Filesystem;
 use forebay_purge::requests;
+use forebay_purge::store::Store;
 use forebay_testbed::directories::{directory_of, leader, make, names, read};
 use forebay_testbed::files::pattern;
 use forebay_testbed::{Plan, Testbed};
-use forebay_types::{Cred, ShardId};
+use forebay_types::{ByteRange, Cred, ShardId};
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::purge::{PurgePolicy, Selection, XATTR};
 use tokio::time::{Instant, sleep};
@@ -18,10 +19,13 @@ const ROOT: Cred = Cred::ROOT;
 const YEAR_S: i64 = 365 * 86_400;
 
 async fn set_policy(fs: &Filesystem, after_s: u64) {
+    set_terms(fs, after_s, 600, false).await;
+}
+
+async fn set_terms(fs: &Filesystem, after_s: u64, grace_s: u64, sends_mail: bool) {
     let (exempt_paths, exempt_uids, exempt_gids) = Default::default();
-    let (paths, notice_s, grace_s) = (vec!["/".to_owned()], 20, 600);
-    let policy =
-        PurgePolicy { paths, after_s, notice_s, grace_s, sends_mail: false, exempt_paths, exempt_uids, exempt_gids };
+    let (paths, notice_s) = (vec!["/".to_owned()], 20);
+    let policy = PurgePolicy { paths, after_s, notice_s, grace_s, sends_mail, exempt_paths, exempt_uids, exempt_gids };
     let value = serde_json::to_vec(&policy).unwrap();
     fs.setxattr(&ROOT, fs.root(), XATTR.as_bytes(), &value, XattrWhen::Always).await.unwrap();
 }
@@ -49,6 +53,70 @@ fn clocks_that_jump_purge_and_remove_nothing_early() {
         // Nothing announces that the file has not been removed.
         sleep(Duration::from_secs(60)).await;
         assert_eq!(purged(&fs).await, 1);
+    });
+}
+
+#[test]
+fn a_copy_is_a_use_that_outlasts_a_failover() {
+    crate::simulate(async || {
+        let mut bed = Testbed::start(Plan::THREE).await;
+        let fs = bed.mount("writer").await;
+        let dir = directory_of(&fs, ShardId(1)).await;
+        let used = make(&fs, dir, "used", pattern(1 << 20, 1)).await;
+        make(&fs, dir, "idle", pattern(100, 2)).await;
+        set_policy(&fs, 200).await;
+        sleep(Duration::from_secs(100)).await;
+        let copy = make(&fs, dir, "copy", pattern(1, 3)).await;
+        fs.open(&ROOT, used, true, false).await.unwrap();
+        fs.open(&ROOT, copy, false, true).await.unwrap();
+        assert_eq!(fs.copy_range(used, ByteRange::new(0, 1 << 20), (copy, 0), false).await.unwrap(), 1 << 20);
+        for ino in [used, copy] {
+            fs.release(ino).await.unwrap();
+        }
+        // The client may defer the close for a minute.
+        sleep(Duration::from_secs(70)).await;
+        let (host, _) = leader(&fs, ShardId(1)).await;
+        bed.kill(host);
+        bed.restart(host).await;
+        wait_for("the purge", 200, async || purged(&fs).await > 0).await;
+        assert_eq!(purged(&fs).await, 1);
+        fs.lookup(&ROOT, dir, b"used").await.unwrap();
+    });
+}
+
+#[test]
+fn a_changed_grace_period_applies_to_purged_files() {
+    crate::simulate(async || {
+        let bed = Testbed::start(Plan::THREE).await;
+        let fs = bed.mount("writer").await;
+        let dir = directory_of(&fs, ShardId(1)).await;
+        let purge_one = async |grace_s| {
+            make(&fs, dir, "f", pattern(100, 1)).await;
+            set_terms(&fs, 25, grace_s, false).await;
+            wait_for("the purge", 200, async || purged(&fs).await == 1).await;
+        };
+        let stays = async |seconds| {
+            sleep(Duration::from_secs(seconds)).await;
+            assert_eq!(purged(&fs).await, 1);
+        };
+        purge_one(30).await;
+        set_terms(&fs, 25, 3_600, false).await;
+        stays(60).await;
+        set_terms(&fs, 25, 30, false).await;
+        wait_for("the removal", 30, async || purged(&fs).await == 0).await;
+
+        // With mails, neither a wait that began without one counts, nor a shorter one than was mailed.
+        purge_one(3_600).await;
+        let store = Store::open(&fs).await.unwrap();
+        for mailed_s in [3_600, 30] {
+            set_terms(&fs, 25, 30, true).await;
+            stays(45).await;
+            let batches = store.batches(None).await.unwrap();
+            assert_eq!((batches.len(), batches[0].is_untold(), batches[0].record.wait_s), (1, true, mailed_s));
+            store.set_told(&batches[0], true).await.unwrap();
+        }
+        stays(20).await;
+        wait_for("the removal", 60, async || purged(&fs).await == 0).await;
     });
 }
 

@@ -7,6 +7,7 @@ use super::{Other, Run, names};
 impl Run {
     pub(super) fn snapshot(&mut self) {
         let name = self.new_name("snapshot");
+        self.expire_killed_clients();
         self.shell(0, &format!("fb fs snapshot create demo {name}"));
         self.snapshots.insert(name, self.live.clone());
     }

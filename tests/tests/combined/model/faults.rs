@@ -22,6 +22,11 @@ print(sum(free.values()) - min(in_groups, len(well) * min(well)) >> 20)
 ' "$(forebay-nodes groups $HOSTS $KEY)"; }"#;
 
 impl Run {
+    /// A killed client looks like a paused one. Until its session ends, it keeps its grant, and copies wait for it.
+    pub(super) fn expire_killed_clients(&self) {
+        self.shell(0, "if [ -e $T/killed ]; then forebay-nodes expire $HOSTS $KEY $(<$T/killed); fi");
+    }
+
     /// Writes new files on both nodes, without a sync, until three writes have failed with `full`.
     fn write_until(&mut self, dir: &str, full: ErrorKind) {
         // The tiering policy would free space as fast as it is used.
@@ -75,8 +80,7 @@ impl Run {
     /// A reservation takes the drives' space, because writing it would take minutes. About 100 MiB cannot be reserved.
     pub(super) fn fill_drives(&mut self) {
         let dir = self.directory();
-        // A killed client looks like a paused one, so it keeps its grant until its session ends.
-        self.shell(0, "if [ -e $T/killed ]; then forebay-nodes expire $HOSTS $KEY $(<$T/killed); fi");
+        self.expire_killed_clients();
         // `uneven` fails until every host has reported its drives to a new leader.
         let reserve = "reserve() { local spare; spare=$(uneven) && \
             fallocate -l $(($(df --output=avail -BM $M | tr -dc 0-9) - 130 - spare))M $M/ballast; }";

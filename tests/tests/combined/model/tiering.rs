@@ -29,6 +29,7 @@ impl Run {
         let dir = self.directory();
         let own = dir.strip_prefix("from-").and_then(|rest| Some(rest.split_once('-')?.0.to_owned()));
         let source = own.or_else(|| self.pick(names(&self.sources))).unwrap();
+        self.expire_killed_clients();
         self.shell(0, &format!("fb fs export demo /data/{dir} file://$COLD/{source}/ --conflict overwrite"));
         self.sources.get_mut(&source).unwrap().extend(part(&self.live, &dir));
     }

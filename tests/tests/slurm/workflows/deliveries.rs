@@ -83,7 +83,7 @@ cd \$FOREBAY_WORK; save earlier 4; save later 2
 for epoch in 1 2; do for f in model optimizer; do echo \$epoch >\$f; forebay job out \$f s3://org-out/files/; done; done
 END
 )
-b=$(printf '#FOREBAY in s3://org-out/shards/ as=c\ncat $FOREBAY_IN_C/shard-[12] >got\n' | submit alice -d afterok:$a)
+b=$(printf '#FOREBAY in s3://org-out/shards/ as=c\ncat $FOREBAY_IN_C/shard-* >got\n' | submit alice -d afterok:$a)
 delivers $a; completes $b; same "$(cat got $COLD/org-out/files/{model,optimizer} | xargs)" 'later later 2 2'
 says '2 files of an earlier delivery' cat $b.log
 "#;
@@ -107,7 +107,7 @@ echo 2 >d/s/b; forebay job out d/s $U/above/s/ --overwrite; forebay job out d $U
 END
 )
 same "$(find above below -name '_FOREBAY_SUCCESS*' -printf '%h ')" 'above/s below '
-j=$(printf '#FOREBAY in %s\ntrue\n' $U/above/ | submit alice); completes $j; says W-IN-MIXED cat $j.log
+j=$(printf '#FOREBAY in %s\ncat $FOREBAY_IN_ABOVE/{a,s/b} >got\n' $U/above/ | submit alice); completes $j; same "$(xargs <got)" '1 2'
 delivers $(submit alice <<END
 #FOREBAY scratch
 #FOREBAY out work:d/ $U/own/
@@ -132,6 +132,21 @@ END
 )
 reaches $j PARKED; rm taken/b; forebay job retry $j; within 100 says 'a newer copy' forebay job status $j
 forebay job redirect $j $U/old/; delivers $j; same "$(cat freed/[ab] taken/a old/[ab] | xargs)" '2 1 2 1 1'
+"#;
+
+/// The scripts ignore that their reads fail.
+const THE_RESULT_OF_A_FAILED_READ_IS_PARKED: &str = r#"
+mkdir data; head -c 100K /dev/urandom >data/f; chmod -R a+rX data; fb fs import demo $U/data/ /replaced; head -c 90K /dev/urandom >data/f
+echo 'import mmap, sys; print(len(mmap.mmap((f := open(sys.argv[1])).fileno(), 0, prot=mmap.PROT_READ)[:]))' >map.py
+for reader in cat "python3 $D/map.py"; do
+j=$(submit alice <<END
+#FOREBAY scratch
+#FOREBAY out work: $U/out/
+$reader $M/replaced/f | wc -c >\$FOREBAY_WORK/bytes
+END
+)
+completes $j; refused E-OUT-INCOMPLETE forebay job wait $j --for out; test ! -e out/bytes; forebay job discard $j
+done
 "#;
 
 const A_STEP_STARTS_WHERE_THE_SCRIPT_IS: &str = r#"
@@ -163,6 +178,7 @@ fn every_kind_of_delivery_follows_the_same_rules() {
     let site_toml = "[workspace]\nmax_extensions = 1\n[job_keep]\nmax = \"2d\"\n".into();
     let at = Workflows::start(&SiteSettings { site_toml, ..SiteSettings::default() });
     let _store = at.attach_store();
+    at.lab.expect_logged(&["unread/data/f has changed since it was imported"]);
 
     at.run_all(&[
         ("failed", A_FAILED_PERIODIC_COPY_SHOWS),
@@ -175,6 +191,7 @@ fn every_kind_of_delivery_follows_the_same_rules() {
         ("nested", A_NESTED_DELIVERY_WITHDRAWS_THE_OTHERS_MARKER),
         ("links", LINKS_WORK_OR_ARE_REPORTED),
         ("earlier", EARLIER_COPIES_NEITHER_BLOCK_NOR_PASS_UNSEEN),
+        ("unread", THE_RESULT_OF_A_FAILED_READ_IS_PARKED),
         ("step", A_STEP_STARTS_WHERE_THE_SCRIPT_IS),
         ("dependency", A_LATER_DEPENDENCY_WAITS_FOR_THE_DELIVERY),
         ("workspace", workspaces::STAGES_IN_AND_OUT_AND_IS_ARCHIVED),

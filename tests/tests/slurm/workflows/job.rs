@@ -250,7 +250,7 @@ fn jobs_chmod_their_inputs_and_are_parked_after_a_failed_write() {
 fn purge_mails_the_owners_who_can_restore_their_own_files() {
     let slurm_conf = format!("MailProg={}/mailer\n", forebay_tests::paths::SHARED);
     let site_toml = format!(
-        "[[path_rule]]\npath = \"/undelivered/d\"\nexport = \"file://{}/purge/\"\n",
+        "[workspace]\ngrace = \"4s\"\n[[path_rule]]\npath = \"/undelivered/d\"\nexport = \"file://{}/purge/\"\n",
         forebay_tests::paths::COLD
     );
     let at = Workflows::start(&SiteSettings { slurm_conf, site_toml, ..SiteSettings::default() });

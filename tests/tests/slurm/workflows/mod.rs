@@ -3,6 +3,7 @@
 mod burst_buffer;
 mod chains;
 mod checkpoints;
+mod closed;
 mod configless;
 mod deliveries;
 mod engines;
@@ -10,6 +11,7 @@ mod job;
 mod soak;
 mod space;
 mod standby;
+mod trainers;
 mod training;
 mod workspaces;
 

@@ -56,8 +56,11 @@ completes $(job 'head -c 50M /dev/urandom >$FOREBAY_WORK/f' alice -p urgent); sc
 const AN_URGENT_JOB_ON_AN_IDLE_NODE_GETS_ITS_SPACE: &str = r#"
 scontrol create PartitionName=urgent Nodes=ALL PriorityTier=2
 job() { printf '#FOREBAY scratch capacity=60MiB\n%s\n' "$1" | submit "${@:2}"; }
-low=$(job 'sleep 300' bob -w n1 --requeue); reaches $low RUNNING
-urgent=$(job 'until [ -e go ]; do sleep 1; done' alice -w n2 -p urgent); shows $low 'free space'
+scontrol create PartitionName=graced Nodes=ALL GraceTime=600; scontrol create PartitionName=apart Nodes=n2 PriorityTier=2
+saving="srun bash -c 'trap \"sleep 2; touch saved; exit\" TERM; touch began; sleep 300 & wait'"
+low=$(job "$saving" bob -p graced -w n1 --requeue); appears began
+apart=$(job true alice -p apart); shows $apart 'free space'; scancel $apart
+urgent=$(job 'until [ -e go ]; do sleep 1; done' alice -w n2 -p urgent); shows $low 'free space'; test -e saved
 touch go; completes $urgent; hurry $low; reaches $low RUNNING; scancel $low
 "#;
 

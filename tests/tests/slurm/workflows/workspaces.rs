@@ -25,7 +25,7 @@ completes $reader; same "$(<$reader.log)" kept; shows $writer E-WS-403
 alice share run-1 --user bob --write; as_user bob forebay job retry $writer; completes $writer
 as_user alice sh -c "echo too >>$w/bobs"
 alice share run-1 --user bob --remove; within 10 says denied as_user bob ls $w
-as_user alice chmod o+rx $w; says ' @everyone:ro ' alice list
+as_user alice chmod o+rx $w; if says @everyone alice list; then false; fi
 alice create second --size 1M; refused E-WS-LIMIT alice create third --size 1M
 within 60 alice delete run-1 --purge; alice create third --size 1M; test ! -e $w
 "#;
@@ -72,10 +72,16 @@ j=$(echo true | submit bob); within 100 says E-OUT-RULE forebay job status $j
 fb fs purge set demo --path /purged --path /undelivered --path /workspace --after 6s --notice 3s --grace 1h
 within 60 says 'its mails cannot be sent' fb events; says 'mails to 2 users' fb fs purge show demo
 says 'not mailed yet +/purged/alice/f' own alice purge due demo; says '^1 files' own alice purge due demo
+# A program that does nothing is no better, and a workspace's removal waits too.
+ln -s /bin/true $T/mailer; within 30 says 'does not read the text' fb alerts
+lapsed=$(as_user bob forebay workspace create lapsed --size 1M --lifetime 3s); within 30 test ! -e $lapsed
+sleep 8; says lapsed as_user bob forebay workspace list; test -e $M/purged/alice/f; rm $T/mailer
 printf '#!/bin/sh\n{ echo "$2 to $3"; cat; } >>%s/mail\n' $T | install /dev/stdin $T/mailer
 within 90 says '1 unused files were purged.* to alice' cat $T/mail; says 'will be purged in .* to alice' cat $T/mail
 within 60 says /purged/bob/f own bob purge list demo; fb fs purge clear demo
 refused 'no purged file' own alice purge restore demo /purged/bob; refused 'not permitted' own alice purge list demo --user bob
 own alice purge restore demo $M/purged/alice; same "$(as_user alice cat $M/purged/alice/f) $(<$w/f)" 'alice kept'
 test ! -e $M/purged/bob/f -a -e $M/undelivered/d/f
+is_removed() { ! says lapsed as_user bob forebay workspace list; }
+within 60 is_removed; says 'lapsed of bob has expired to bob' cat $T/mail
 "#;
