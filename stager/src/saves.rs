@@ -46,7 +46,8 @@ const FORMATS: [(&str, Option<&str>, Last); 7] = [
     ("*.ckpt", None, Last::Nothing),
 ];
 
-const LOGS: &str = "*.log,*.log.*,log,log.txt,*[-_]log.txt,*.out,*.err,metrics.*,*.tfevents.*,hparams.yaml,**/wandb/";
+const LOGS: &str = "*.log,*.log.*,log,log.txt,*[-_]log.txt,*.out,*.err,metrics.*,*[-_]metrics.*,eval*.json,\
+                    *.tfevents.*,hparams.yaml,**/wandb/";
 /// These are logs if the program only appends to them.
 const TEXTS: &str = "*.txt,*.csv,*.tsv,*.jsonl";
 /// The names under which programs write a file before they rename it.
@@ -81,7 +82,7 @@ pub enum Flaw {
     Short,
 }
 
-/// A directory or a regular file. The top comes first, and each entry after its directory.
+/// A directory, a regular file, or a link that is a marker. The top comes first, and each entry after its directory.
 #[derive(Clone, Default, Debug)]
 pub struct Entry {
     /// Its path below the top.
@@ -171,6 +172,8 @@ pub struct Verdict {
     pub whole: Vec<usize>,
     /// The other saves.
     pub unfinished: Vec<Unfinished>,
+    /// The numbered ones among those that lack their last file, which shows in a copy too.
+    pub unmarked: Vec<Unfinished>,
     /// Files outside the saves that no generation may have.
     pub flawed: Vec<String>,
     /// Whether no marker and no format has been found.
@@ -241,9 +244,9 @@ impl Tree<'_> {
         among.filter(is_state).collect()
     }
 
-    /// The newest file in a directory that matches, preferring those without a flaw.
+    /// The newest file or empty directory in a directory that matches, preferring those without a flaw.
     fn newest(&self, directory: usize, patterns: &Patterns) -> Option<usize> {
-        let files = self.children[directory].iter().copied().filter(|at| !self.entries[*at].is_directory);
+        let files = self.children[directory].iter().copied().filter(|at| self.children[*at].is_empty());
         let matching = files.filter(|at| patterns.has(&self.entries[*at]));
         matching.max_by_key(|at| (self.entries[*at].flaw.is_none(), self.entries[*at].mtime))
     }
@@ -322,6 +325,9 @@ impl Tree<'_> {
             is_spoilt[at] = is_spoilt[entry.parent];
             if let Some((defect, reason)) = defects.remove(&at).filter(|_| !is_spoilt[at]) {
                 verdict.refuse(entry, defect, reason);
+                if matches!(saves.get(&at), Some(Found::Unmarked)) && entry.is_numbered() {
+                    verdict.unmarked.extend(verdict.unfinished.last().cloned());
+                }
                 is_spoilt[at] = true;
             }
         }
@@ -431,11 +437,13 @@ impl Tree<'_> {
         };
         verdict.flawed = entries.iter().enumerate().filter(is_dropped).map(|(_, it)| it.path.clone()).collect();
         let flawed = files.iter().find_map(|at| entries[*at].flawed());
+        // A script can exit with 0 after its program was killed.
+        let has_hidden_a_death = self.context.occasion == Occasion::Success && flawed.is_some();
         let unproven = |reason: &str| Some((Defect::Unproven, reason.to_owned()));
         let defect = match (self.context.marker, &files[..]) {
             (_, []) => None,
             (Some(marker), _) => Some((Defect::Doubtful, format!("its marker {marker} is missing"))),
-            _ if !self.is_vouched_for() && self.steps(&files, &mut verdict) => return verdict,
+            _ if (!self.is_vouched_for() || has_hidden_a_death) && self.steps(&files, &mut verdict) => return verdict,
             (_, [only]) if entries[*only].flaw == Some(Flaw::Short) => flawed.map(|reason| (Defect::Cut, reason)),
             _ if flawed.is_some() => flawed.map(|reason| (Defect::Doubtful, reason)),
             _ if self.is_vouched_for() => None,

@@ -95,6 +95,7 @@ fn a_users_marker_ends_a_save_and_logs_block_nothing() {
         &[
             (Periodic, "history.csv model done train.log~ history.csv+~", "done model"),
             (Periodic, "state.csv done state.csv", "Doubtful: stop"),
+            (Ended, "a done eval.json", "a done"),
             (Ended, "a b done a", "Doubtful: stop"),
             (Ended, "a done a done!", "Doubtful: stop"),
             (Ended, "a b", "Doubtful: stop"),
@@ -127,6 +128,7 @@ fn plain_files_count_only_if_something_shows_that_they_are_whole() {
             (Ended, "model!", "Doubtful: stop"),
             (Ended, "model.pt<", "Cut: stop"),
             (Ended, "checkpoint-1/training_args.bin checkpoint-2/training_args.bin", "checkpoint-1 checkpoint-2"),
+            (Success, "step_1/a step_2/a step_3/a!", "step_1 step_2 Cut:step_3"),
             (Success, "a b log!", "a b"),
             (Asked, "a b!", "Doubtful: stop"),
         ],

@@ -48,6 +48,7 @@ impl Subject<'_> {
         )
         .await?;
         survey.inspect(fs).await?;
+        marker.iter().for_each(|marker| survey.add_markers(marker));
         let asked_at = self.hot.filter(|_| *has_asked).map(|hot| hot.btime);
         let context = Context { occasion: *occasion, marker: marker.as_deref(), now: wall_clock(), asked_at };
         let verdict = judge(&survey.entries, context);

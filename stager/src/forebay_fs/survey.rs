@@ -27,6 +27,8 @@ pub(super) struct Survey {
     pub entries: Vec<Entry>,
     /// Those of the entries.
     pub attrs: Vec<Attr>,
+    /// Each symlink, with the index of its directory.
+    links: Vec<(String, usize, Attr)>,
 }
 
 impl Survey {
@@ -59,6 +61,7 @@ impl Survey {
                         FileKind::Symlink => {
                             let target = unless_gone(fs.readlink(&ROOT, attr.ino).await)?.unwrap_or_default();
                             survey.has_outer_link |= link::lexical(&path, &String::from_utf8_lossy(&target)).is_none();
+                            survey.links.push((path, parent, attr));
                         }
                         _ => {}
                     }
@@ -83,6 +86,16 @@ impl Survey {
         self.entries.push(Entry { path, parent, is_directory, btime, mtime, ctime, is_rewritten, flaw: None });
         self.attrs.push(attr);
         self.entries.len() - 1
+    }
+
+    /// Adds the symlinks that match a user's `marker=` to the entries.
+    pub fn add_markers(&mut self, marker: &str) {
+        let patterns = forebay_directive::pattern_list(marker);
+        for (path, parent, attr) in std::mem::take(&mut self.links) {
+            if patterns.iter().any(|pattern| forebay_directive::pattern_matches(pattern, &path)) {
+                self.add(path, parent, attr);
+            }
+        }
     }
 
     /// Finds the files' other flaws.

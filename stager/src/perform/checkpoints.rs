@@ -135,6 +135,7 @@ impl Performer {
             Some(had) if !is_overtaken(had) => trees.left_saves(view, restore, user).await.map_err(reading)?,
             _ => None,
         };
+        let mut moved = None;
         if let Some(left) = left {
             let mut saves = left.unfinished;
             saves.retain(|it| it.defect > Defect::Unproven);
@@ -154,19 +155,51 @@ impl Performer {
                     return Ok(Answer::OtherSaves(newest.map_or(0, |it| it.number), warnings));
                 }
                 candidates = Vec::new();
+            } else if let Some(save) = saves.iter().find(|it| it.defect == Defect::Doubtful) {
+                moved = Some(self.set_aside(to, &save.reason).await);
             }
         }
         if let Some(origin) = restore.origin.as_ref().filter(|_| is_first_run) {
-            return Ok(Answer::OtherSaves(0, self.start_from(view, origin, to, stop).await?));
+            let warnings = self.start_from(view, origin, to, stop).await?;
+            return self.drop_unmarked(view, restore, to).await.map(|()| Answer::OtherSaves(0, warnings));
         }
         match (self.restore_first(view, uri, candidates, (to, &[]), stop).await?, from) {
-            ((Some(generation), warnings), _) => Ok(Answer::Generation(Some(generation), warnings)),
+            ((Some(generation), mut warnings), _) => {
+                warnings.extend(moved);
+                self.drop_unmarked(view, restore, to).await.map(|()| Answer::Generation(Some(generation), warnings))
+            }
             (_, Some(from @ 1..)) => Err(no_generation(uri, *from)),
             _ => {
                 trees.place(None, to).await.map_err(reading)?;
                 let unused = if from.is_none() { self.unused_saves(uri, user).await } else { None };
                 Ok(Answer::Generation(None, Vec::from_iter(unused)))
             }
+        }
+    }
+
+    /// Keeps a copy of a directory that may have a whole save, before a generation replaces it. Returns the warning.
+    async fn set_aside(&self, to: Placement<'_>, reason: &str) -> Problem {
+        let (trees, path) = (self.fs.trees(), &format!("{}.before-requeue", name::trim(to.path)));
+        let copy = async {
+            let directory = trees.directory(&name::join(to.base, name::trim(to.path))).await?;
+            trees.place(directory, Placement { path, ..to }).await
+        };
+        // A full scratch must not keep the job from its generation.
+        let remedy = match copy.await {
+            Ok(()) => format!("what the last attempt has left is in {path} of the scratch"),
+            Err(error) => format!("what the last attempt has left could not be kept: {error}"),
+        };
+        user_problem(START, format!("the job goes back to a generation, because {reason}"), remedy)
+    }
+
+    /// Removes a known trainer's unfinished steps from a restored directory. A script that exits with 0 publishes those.
+    async fn drop_unmarked(&self, view: &str, restore: &Restore, to: Placement<'_>) -> Result<(), Problem> {
+        let trees = self.fs.trees();
+        match trees.left_saves(view, restore, to.user).await.map_err(reading)? {
+            Some(left) if restore.rest.marker.is_none() && !left.whole.is_empty() => {
+                trees.mend(None, to, &left.unmarked).await.map_err(reading)
+            }
+            _ => Ok(()),
         }
     }
 

@@ -254,7 +254,8 @@ impl Core {
             is_own && other.run.started && other.checkpoints().any(|(it, _)| it.has_place_of(line))
         };
         let last = self.records().filter(is_before).max_by_key(|other| other.run.ended_ms)?;
-        let text = format!("the job lacks the last saves of job {}: {}", last.key.job, last.unsaved()?.text);
+        let why = last.unsaved().or(last.copy_problem().filter(|_| last.lacks_last_generation()))?;
+        let text = format!("the job lacks the last saves of job {}: {}", last.key.job, why.text);
         Some(user_problem(START, text, format!("to use them, copy them from /job/{}", last.key.job)))
     }
 

@@ -42,7 +42,8 @@ echo 3 >a; sleep 8; touch $D/half; sleep 300
 END
 )
 appears half; scontrol requeue $j; hurry $j reqnodelist=n2; delivers $j
-same "$(tail -2 $j.log | xargs)" '2 2'; same "$(cat run/*/a | uniq | xargs)" '1 2'
+same "$(tail -2 $j.log | xargs)" '2 2'; says W-CKPT-START cat $j.log; same "$(<$M/job/$j/work/ckpt.before-requeue/a)" 3
+ same "$(cat run/*/a | uniq | xargs)" '1 2'
 "#;
 
 const AN_UNFINISHED_GENERATION_IS_DELETED_WHOLE: &str = r#"
@@ -145,6 +146,13 @@ for j in $again $own $look; do delivers $j; done
 same "$(cat $fork.log $again.log $own.log $look.log | xargs)" 's-10 s-10 s-11 5 80'
 "#;
 
+const A_SCRIPT_THAT_HIDES_A_FAILURE_AND_A_LINK_AS_MARKER: &str = r#"
+job() { printf '#FOREBAY checkpoint work:c/ %s %s\ncd $FOREBAY_CHECKPOINT; %s\n' $U/$1/ "$2" "$3" | submit alice; }
+j=$(job trainer '' 'mkdir checkpoint-{1,2}; echo x >checkpoint-1/trainer_state.json; sleep 1; echo x >checkpoint-2/model')
+k=$(job trainer '' ls); j=$(job link marker=latest 'echo 1 >a; echo 1 >b; sync a b; ln -s a latest; exit 1')
+delivers $k; same "$(<$k.log)" checkpoint-1; appears link/gen-000001/b
+"#;
+
 const A_FIRST_RUN_IS_NOT_SAID_TO_RESUME: &str = r#"
 j=$(submit alice <<END
 #FOREBAY checkpoint work:ckpt/ $U/run/ marker=model every=1s
@@ -163,6 +171,7 @@ fn no_whole_save_is_lost_and_no_half_one_is_published() {
         ("requeue", A_REQUEUE_KEEPS_THE_DIRECTORY),
         ("plain", HALF_A_PLAIN_SAVE_IS_NO_GENERATION),
         ("history", EACH_SAVE_IS_JUDGED_AND_RUNS_HAVE_A_HISTORY),
+        ("hidden", A_SCRIPT_THAT_HIDES_A_FAILURE_AND_A_LINK_AS_MARKER),
         ("first", A_FIRST_RUN_IS_NOT_SAID_TO_RESUME),
     ]);
 }
