@@ -188,7 +188,8 @@ impl WriteBack {
     }
 
     /// A commit that is refused as malformed or too large is the client's mistake, and the same commit would fail for ever.
-    /// So the data is written again in the plainest form, in halves until they are accepted.
+    /// So the data is written again in the plainest form, in halves until they are accepted. Another node may append
+    /// after any of them, so each ends where a write did.
     async fn write_back_or_split(
         &self,
         flush_batch: &FlushBatch<'_>,
@@ -204,10 +205,9 @@ impl WriteBack {
         }
         let mut left = vec![(*flush_batch.buffer).clone()];
         while let Some(mut data) = left.pop() {
-            let start = data.pieces().next().map_or(0, |(offset, _)| offset);
             match Box::pin(self.write_back_once(flush_batch, &data, Vec::new(), false)).await {
                 Err(error) if is_malformed(&error) && data.bytes() > 1 => {
-                    let first = data.take_below(start.midpoint(data.end()));
+                    let first = data.take_first_half();
                     left.extend([data, first]);
                 }
                 ended => ended?,

@@ -6,9 +6,10 @@
 //!
 //! [hashes]: forebay_tier::hashes
 
+mod etags;
 pub(crate) mod record;
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::{Bytes, BytesMut};
@@ -17,15 +18,15 @@ use forebay_object::file::has_same_owner;
 use forebay_tier::evict::key;
 use forebay_tier::expected::{self, Expected};
 use forebay_tier::hashes::{BLOCK_MIN_BYTES, BlockDigest, Hashes};
-use forebay_types::{ByteRange, FsId, InodeId, ObjectRef};
+use forebay_types::{ByteRange, FsId, InodeId, ObjectRef, TierId};
 use forebay_wire::tier::TierError;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::{OnceCell, Semaphore};
 
 use crate::evict::read_object;
-use crate::lock;
 use crate::stores::Stores;
+use crate::{lock, replaced};
 
 /// A block is hashed from reads of this size, and this many at a time.
 const READ_BYTES: u64 = 2 << 20;
@@ -45,11 +46,13 @@ pub(crate) struct Cache {
     /// The latest to be used comes first.
     kept: Mutex<VecDeque<(String, Arc<OnceCell<Computed>>)>>,
     hashing: Semaphore,
+    /// The tiers whose ETags have turned out to be no MD5s.
+    opaque: Mutex<HashSet<TierId>>,
 }
 
 impl Default for Cache {
     fn default() -> Self {
-        Self { kept: Mutex::default(), hashing: Semaphore::new(CONCURRENT_BLOCKS) }
+        Self { kept: Mutex::default(), hashing: Semaphore::new(CONCURRENT_BLOCKS), opaque: Mutex::default() }
     }
 }
 
@@ -96,7 +99,12 @@ pub(crate) async fn read(
     }
     let (source, range) = (Source::new(stores, object).await?, ByteRange::new(object.offset, len));
     if let Some(hashes) = record.and_then(|record| record.hashes_of(object)) {
-        return source.verified(&hashes, range).await;
+        return match source.verified(&hashes, range).await {
+            Err(lost @ (TierError::Changed { .. } | TierError::Missing { .. })) => {
+                read_unproven_copy(stores, object, &hashes, range).boxed().await?.ok_or(lost)
+            }
+            read => read,
+        };
     }
     if len == object.object_bytes {
         return source.whole().boxed().await;
@@ -104,6 +112,26 @@ pub(crate) async fn read(
     match source.hashes_by_store().boxed().await? {
         Some(hashes) => source.verified(&hashes, range).await,
         None => read_object(stores, object, len).await,
+    }
+}
+
+/// Reads from what an export has saved of an object that had another ETag by then, if that has the right bytes.
+async fn read_unproven_copy(
+    stores: &Arc<Stores>,
+    object: &ObjectRef,
+    hashes: &Hashes,
+    range: ByteRange,
+) -> Result<Option<Bytes>, TierError> {
+    let copy = replaced::unproven_copy_of(stores, object).await?;
+    let source = Source::new(stores, &copy).await?;
+    unless_lost(source.verified(hashes, range).await)
+}
+
+/// `None` for what cannot be read, however often that is tried.
+fn unless_lost<T>(read: Result<T, TierError>) -> Result<Option<T>, TierError> {
+    match read {
+        Err(error) if error.is_transient() => Err(error),
+        read => Ok(read.ok()),
     }
 }
 
@@ -235,9 +263,10 @@ impl<'a> Source<'a> {
                 // That knows of saved copies, and explains the error.
                 _ => return self.read_version(etag, self.all()).await,
             };
-            let Some(mut comparison) = checksum.map(|checksum| checksum.compare()) else { return Ok(data) };
+            let Some(checksum) = checksum else { return Ok(data) };
+            let (is_etag, mut comparison) = (checksum.is_etag(), checksum.compare());
             comparison.update(&data);
-            if comparison.matches() {
+            if comparison.matches() || (is_etag && etags::are_opaque(self.stores, self.object).boxed().await?) {
                 return Ok(data);
             }
         }
@@ -254,9 +283,13 @@ impl<'a> Source<'a> {
         let compute = async {
             let asked = self.tier.get_with_checksum(key, etag, None).await;
             is_refused = asked.as_ref().is_err_and(|error| !error.is_transient());
-            let Some(mut comparison) = asked?.1.map(|checksum| checksum.compare()) else { return Ok(None) };
+            let Some(checksum) = asked?.1 else { return Ok(None) };
+            let (is_etag, mut comparison) = (checksum.is_etag(), checksum.compare());
             let hashes = self.hash(self.all(), &mut |data| comparison.update(data)).await?;
-            if comparison.matches() { Ok(Some(Arc::new(hashes))) } else { Err(self.mismatch()) }
+            if comparison.matches() || (is_etag && etags::are_opaque(self.stores, self.object).boxed().await?) {
+                return Ok(Some(Arc::new(hashes)));
+            }
+            Err(self.mismatch())
         };
         let computed = self.stores.hashes.get(format!("{:?} {key} {etag}", self.object.tier), compute.boxed()).await;
         // The read then finds a saved copy, or explains the error.

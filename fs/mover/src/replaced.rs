@@ -4,13 +4,19 @@
 //! no metadata changes: a read that finds the original replaced tries the copy. The collector deletes a copy that no
 //! extent needs, but only while no eviction or such an export runs, because an eviction that saw the original may
 //! still point a file back at it.
+//!
+//! An object whose ETag has changed may still have the same bytes, which only a file's hashes can tell. Its copy has
+//! another key, which only reads with hashes try.
 
 use std::collections::HashMap;
 
 use forebay_client::ClientError;
+use forebay_object::Tier;
+use forebay_object::file::has_same_owner;
 use forebay_tier::evict::key;
 use forebay_types::{ByteRange, ObjectRef, TierId};
 use forebay_wire::access::site_tier;
+use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use forebay_wire::tier::{ImportInUse, TierError};
 use futures::future::{FutureExt, try_join_all};
@@ -42,6 +48,13 @@ pub(crate) async fn copy_of(stores: &Stores, object: &ObjectRef) -> Result<Objec
     let key = key::replaced(&directory, key::import_digest(object.tier, &object.key), &object.etag);
     // The checksums identify the copy, so a read accepts any ETag.
     Ok(ObjectRef { tier: site_tier(object.tier), key, etag: "unknown".to_owned(), ..object.clone() })
+}
+
+/// [`copy_of`] for an object that had another ETag when it was saved. Every read of it must be compared with hashes.
+pub(crate) async fn unproven_copy_of(stores: &Stores, object: &ObjectRef) -> Result<ObjectRef, TierError> {
+    let (_, directory) = stores.place_of(object.tier).await?;
+    let key = key::replaced_after_change(&directory, key::import_digest(object.tier, &object.key), &object.etag);
+    Ok(ObjectRef { key, ..copy_of(stores, object).await? })
 }
 
 /// Saves those of the objects `keys` that a file needs. `session` must stay open until they have been replaced.
@@ -91,26 +104,59 @@ async fn in_use(work: &Work, session: &OwnSession, digests: &[u64]) -> Result<Ve
     }
 }
 
-/// Saves one version of an object, unless the tier has another version by now.
+/// Whether a file with hashes could read all of its object under the ETag `found`.
+async fn may_be_same(store: &Tier, object: &ObjectRef, found: &str) -> Result<bool, TierError> {
+    // A user could otherwise test guesses about another's private file.
+    if !store.is_object_store() && !has_same_owner(&object.etag, found) {
+        return Ok(false);
+    }
+    match store.get_range(&object.key, found, ByteRange::new(object.object_bytes.saturating_sub(1), 1)).await {
+        Err(TierError::Invalid { .. } | TierError::Changed { .. } | TierError::Missing { .. }) => Ok(false),
+        Err(error) if error.is_transient() => Err(error),
+        _ => Ok(true),
+    }
+}
+
+/// Whether an earlier export has saved the object. What the tier has now is then that export's own data.
+async fn is_saved(work: &Work, object: &ObjectRef) -> Result<bool, TierError> {
+    let store = work.tier(site_tier(object.tier)).await?;
+    for copy in [copy_of(&work.stores, object).await?, unproven_copy_of(&work.stores, object).await?] {
+        match store.head(&copy.key).await {
+            Err(TierError::Missing { .. }) => {}
+            found => return found.map(|_| true),
+        }
+    }
+    Ok(false)
+}
+
+/// Saves one version of an object, or else what the tier has in its place, if that may have the same bytes.
 async fn save(work: &Work, object: &ObjectRef) -> Result<(), TierError> {
     let (store, len) = (work.tier(object.tier).await?, object.object_bytes);
-    match store.get_range(&object.key, &object.etag, ByteRange::new(0, 1)).await {
+    let new_etag = match store.get_range(&object.key, &object.etag, ByteRange::new(0, 1)).await {
+        // The collector of the previous release would delete the copy of a changed object.
+        Err(TierError::Changed { found, .. }) if work.stores.cluster().level() >= Level::NEWEST => Some(found),
         Err(TierError::Changed { .. } | TierError::Missing { .. }) => return Ok(()),
         Err(error) if error.is_transient() => return Err(error),
         // Any other error recurs below, where it is explained.
-        _ => {}
-    }
+        _ => None,
+    };
+    let etag = new_etag.as_deref().unwrap_or(&object.etag);
     let saving = async {
+        let copy = if new_etag.is_none() {
+            copy_of(&work.stores, object).await?
+        } else if may_be_same(&store, object, etag).boxed().await? && !is_saved(work, object).boxed().await? {
+            unproven_copy_of(&work.stores, object).await?
+        } else {
+            return Ok(());
+        };
         identity::ensure(&work.stores, site_tier(object.tier)).await?;
         let _turn = work.stores.up.acquire(object.tier, len).await;
         let read = |n: u64| {
             let range = ByteRange::between(n * READ_BYTES, len.min((n + 1) * READ_BYTES));
-            store.get_range(&object.key, &object.etag, range).boxed()
+            store.get_range(&object.key, etag, range).boxed()
         };
         let data = stream::iter(0..len.div_ceil(READ_BYTES)).then(read).boxed();
-        write_verified(&work.tier(site_tier(object.tier)).await?, copy_of(&work.stores, object).await?, &[], data)
-            .await
-            .map(drop)
+        write_verified(&work.tier(site_tier(object.tier)).await?, copy, &[], data).await.map(drop)
     };
     match saving.await {
         // Another export has replaced it meanwhile, and has saved it first.

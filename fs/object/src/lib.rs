@@ -280,6 +280,14 @@ impl Tier {
         }
     }
 
+    /// Returns the keys directly in `directory` whose names begin with `start`, in no particular order.
+    pub async fn keys_beginning(&self, directory: &str, start: &'static str) -> Result<Vec<String>, TierError> {
+        match &self.store {
+            Store::File(tier) => tier.clone().keys_beginning(directory, start).await,
+            Store::Remote(tier) => tier.keys_beginning(directory, start).await,
+        }
+    }
+
     /// Returns the metadata of the object `key`.
     pub async fn head(&self, key: &str) -> Result<ObjectMeta, TierError> {
         match &self.store {

@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 pub mod clock;
+pub mod exempt;
 pub mod pass;
 pub mod requests;
 pub mod store;

@@ -13,7 +13,7 @@ use crate::clock::Clock;
 use crate::requests::put_back;
 use crate::store::{Batch, CONCURRENCY, Entry, Record, Report, Stage, Store};
 use crate::walk::{Failure, File, Skips, Walk, with_use};
-use crate::{split, unless_gone};
+use crate::{exempt, split, unless_gone};
 
 /// No file is listed while this many are, which bounds memory and metadata.
 const LISTED_MAX: usize = 10_000_000;
@@ -173,6 +173,8 @@ impl<'a> Pass<'a> {
 
     async fn run(mut self, lists: Vec<Batch>) -> Result<PurgePass, ClientError> {
         let (store, policy, clock) = (self.store, self.policy, self.clock);
+        // An exempt directory may have been replaced, and a policy of an earlier release has no marks.
+        exempt::mark(&store.fs, &policy.exempt_paths).await?;
         let (ripe, waiting): (Vec<_>, Vec<_>) = lists.into_iter().partition(|batch| batch.left_s(clock) == Some(0));
         let (announced, waiting) = (self.inodes(&ripe).await?, self.inodes(&waiting).await?);
         let (mut walk, mut listed) = (Walk::new(&policy.paths, &policy.exempt_paths, Skips::Protected), waiting.len());
@@ -263,7 +265,7 @@ impl<'a> Pass<'a> {
         for files in files.chunk_by(|file, next| file.dir == next.dir) {
             // The walk may have passed the directories above hours ago.
             let dir = files[0].dir;
-            if Skips::Protected.reach(&store.fs, split(&files[0].path).0).await? == Some(dir)
+            if Skips::Protected.reach(&store.fs, split(&files[0].path).0, &self.policy.exempt_paths).await? == Some(dir)
                 && let Some(quota) = unless_gone(store.fs.quota().quota_dir(dir).await)?
             {
                 for file in files {

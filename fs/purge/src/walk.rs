@@ -9,6 +9,7 @@ use forebay_wire::meta::{FsckRead, FsckReply};
 use forebay_wire::xattr::{HOLD_PREFIX, STAGER_PREFIX};
 use futures::future::{self, FutureExt};
 
+use crate::exempt::is_marked;
 use crate::{is_within, names_of, unless_gone};
 
 /// Entries per `readdir` request.
@@ -51,9 +52,14 @@ impl Skips {
     }
 
     /// The directory that is at `path` now, unless a walk would not enter it.
-    pub(crate) async fn reach(self, fs: &Filesystem, path: &[u8]) -> Result<Option<InodeId>, ClientError> {
+    pub(crate) async fn reach(
+        self,
+        fs: &Filesystem,
+        path: &[u8],
+        exempt: &[String],
+    ) -> Result<Option<InodeId>, ClientError> {
         let mut cursor = Cursor::towards(path);
-        let is_open = unless_gone(cursor.enter(fs, self).await)?;
+        let is_open = unless_gone(cursor.enter(fs, self, exempt).await)?;
         Ok(is_open.filter(|is_open| *is_open).map(|_| cursor.dir))
     }
 }
@@ -128,7 +134,7 @@ impl Cursor {
     }
 
     /// Reads the directory's extended attributes, and for a start those above it. Returns `false` if it is skipped.
-    async fn enter(&mut self, fs: &Filesystem, skips: Skips) -> Result<bool, ClientError> {
+    async fn enter(&mut self, fs: &Filesystem, skips: Skips, exempt: &[String]) -> Result<bool, ClientError> {
         let path = if std::mem::take(&mut self.is_start) { self.path.clone() } else { Vec::new() };
         let mut below = names_of(&path);
         loop {
@@ -139,7 +145,10 @@ impl Cursor {
                 self.recalled = self.recalled.max(Timestamp { secs, nanos: 0 });
             }
             let name = below.next();
-            if skips.has_attribute(self.dir, &names) || name.is_some_and(|name| skips.has_name(self.dir, name)) {
+            if skips.has_attribute(self.dir, &names)
+                || name.is_some_and(|name| skips.has_name(self.dir, name))
+                || (!names.is_empty() && is_marked(fs, self.dir, exempt).await?)
+            {
                 return Ok(false);
             }
             let Some(name) = name else { return Ok(true) };
@@ -157,7 +166,7 @@ pub struct Walk {
 }
 
 impl Walk {
-    /// A walk below `paths`, which leaves out the files and directories at `exempt` too.
+    /// A walk below `paths`, which leaves out the files and directories at `exempt` too, also after a rename.
     #[must_use]
     pub fn new(paths: &[String], exempt: &[String], skips: Skips) -> Self {
         let stack = paths.iter().map(|path| Cursor::towards(path.as_bytes())).collect();
@@ -198,7 +207,7 @@ impl Walk {
     /// Reads one page of a directory. Returns its regular files, and where the walk continues.
     async fn page(&self, fs: &Filesystem, mut cursor: Cursor) -> Result<(Vec<File>, Vec<Cursor>), ClientError> {
         let (mut files, mut cursors) = (Vec::new(), Vec::new());
-        if cursor.after == 0 && !cursor.enter(fs, self.skips).await? {
+        if cursor.after == 0 && !cursor.enter(fs, self.skips, &self.exempt).await? {
             return Ok((files, cursors));
         }
         let Cursor { dir, after, recalled, .. } = cursor;
@@ -222,6 +231,7 @@ impl Walk {
             };
             if let Some(attr) = attr
                 && !self.skips.has_file(fs, &attr).await?
+                && !(attr.xattrs && is_marked(fs, attr.ino, &self.exempt).await?)
             {
                 files.push(File { path, attr, dir, last_use: LastUse::default(), recalled });
             }

@@ -15,13 +15,15 @@ use crate::{link, name};
 
 /// Name of an export's manifest, unless another export has taken it.
 pub const MANIFEST: &str = "_forebay_manifest.json";
+/// How the names of all manifests begin.
+pub const MANIFEST_START: &str = "_forebay_manifest.";
 /// The default name of an export's marker.
 pub const MARKER: &str = "_FOREBAY_SUCCESS";
 
 /// Whether a key has a name that exports give their manifests.
 #[must_use]
 pub fn is_manifest_name(key: &str) -> bool {
-    name::split(key).1.starts_with("_forebay_manifest.") && key.ends_with(".json")
+    name::split(key).1.starts_with(MANIFEST_START) && key.ends_with(".json")
 }
 
 /// Whether a key has the default name of a marker, or that name with a job's id.
@@ -98,6 +100,9 @@ pub struct Exports {
     markers: HashSet<(u64, u64)>,
     /// What only earlier deliveries had, by the hash of its key.
     earlier: HashMap<u64, Leftover>,
+    /// The files that manifests above the source in a directory tier list: the hashes of the manifest's directory
+    /// and of the key, and the manifest's owner.
+    listed_above: HashSet<(u64, u64, u32)>,
     /// The symlinks that exist only in manifests.
     pub links: BTreeMap<String, Link>,
     /// The directories that manifests describe.
@@ -111,6 +116,8 @@ struct Leftover {
     mtime: Timestamp,
     /// When its manifest was written.
     listed_at: Timestamp,
+    /// The hash of its manifest's directory.
+    directory: u64,
     /// The owner that the object must have for this to apply.
     owner: Option<u32>,
 }
@@ -225,8 +232,8 @@ fn is_valid(time: Timestamp) -> bool {
 
 impl Exports {
     fn add_earlier(&mut self, loaded: &Loading, owner: Option<u32>) {
-        let leftover =
-            |&(id, mtime): &(FileId, Timestamp)| (id.0, Leftover { id, mtime, listed_at: loaded.written_at, owner });
+        let (listed_at, directory) = (loaded.written_at, hash(name::split(&loaded.key).0));
+        let leftover = |&(id, mtime): &(FileId, Timestamp)| (id.0, Leftover { id, mtime, listed_at, directory, owner });
         self.earlier.extend(loaded.earlier.iter().map(leftover));
     }
 
@@ -280,6 +287,8 @@ impl Exports {
             && let Some(owner) = owner(etag)
         {
             self.add_earlier(&loaded, Some(owner));
+            let directory = hash(name::split(&loaded.key).0);
+            self.listed_above.extend(loaded.files.iter().map(|(id, _)| (directory, id.0, owner)));
             self.hashes.extend(loaded.hashes.into_iter().map(|(id, hash)| (id, (Some(owner), hash))));
             self.blocks.extend(loaded.blocks);
         }
@@ -315,6 +324,8 @@ impl Exports {
             (old.id == file_id(key, etag) || mtime == old.mtime || mtime <= old.listed_at)
                 && (old.owner.is_none() || old.owner == owner(etag))
                 && !self.lists(key)
+                // Another output to the same destination has it now.
+                && owner(etag).is_none_or(|uid| !self.listed_above.contains(&(old.directory, old.id.0, uid)))
         })
     }
 

@@ -117,12 +117,13 @@ async fn attempt(
             if calls.lookup(clones, &name).await?.is_some() {
                 return Ok(Ok(()));
             }
+            let job_view = top;
             let top = if let Some(path) = &files.workspaces { fs.resolve(&ROOT, path).await?.ino } else { top };
             let dir = fs.mkdir(&ROOT, clones, at.1, 0o700).await?.ino;
             let roots = (top, fs.mkdir(&ROOT, dir, CLONED_VIEW.as_bytes(), 0o755).await?.ino);
             let mut cloner = Cloner::of_output(fs, user, roots, Selection::parse(&files.include, &files.exclude)?);
             cloner.marks_open_files = rest.as_ref().is_some_and(|rest| rest.allows_open_files);
-            match output((calls, clones), &mut cloner, (top, marks), files, rest.as_ref()).await {
+            match output((calls, clones), &mut cloner, (top, job_view, marks), files, rest.as_ref()).await {
                 Ok(Ok(())) => fs.rename(&ROOT, at, (clones, name.as_bytes()), RenameHow::NoReplace).await.map(Ok),
                 failed => calls.remove_tree(clones, &unfinished).await.and(failed),
             }
@@ -133,7 +134,7 @@ async fn attempt(
 async fn output(
     (calls, clones): (&Calls, InodeId),
     cloner: &mut Cloner<'_>,
-    (view, marks): (InodeId, &str),
+    (view, job_view, marks): (InodeId, InodeId, &str),
     files: &OutputFiles,
     rest: Option<&Rest>,
 ) -> Result<Result<(), String>, ClientError> {
@@ -152,7 +153,7 @@ async fn output(
         if cloner.fs.getattr(root).await?.kind != FileKind::Directory {
             return Err(not_copyable(named, "is no directory"));
         }
-        if let Some(reason) = silence(calls, view, rest).await? {
+        if let Some(reason) = silence(calls, job_view, rest).await? {
             return Ok(Err(reason));
         }
         match Plan::of(calls, cloner.user.clone(), (root, clones), files, rest).await? {
@@ -163,14 +164,19 @@ async fn output(
     let cloned = cloner.linked_trees((view, &files.view_path), Place { trail, path: String::new() }).await;
     if cloned.is_ok() {
         // A node that has died in an earlier attempt must not keep this one from delivering.
-        let (sources, sessions) = (cloner.sources(root), super::rest::sessions_of(cloner.fs, view, marks).await?);
+        let sessions = if files.workspaces.is_some() {
+            super::rest::sessions_in_workspace(cloner.fs, job_view, marks).await?
+        } else {
+            super::rest::sessions_of(cloner.fs, job_view, marks).await?
+        };
+        let sources = cloner.sources(root);
         if cloner.fs.await_unsent(&named, &sources, Some(&sessions)).await? {
             // The clone lacks what the node has sent meanwhile.
             return Err(Errno::Again.into());
         }
     }
     if let Some(rest) = rest
-        && let Some(reason) = silence(calls, view, rest).await?
+        && let Some(reason) = silence(calls, job_view, rest).await?
     {
         return Ok(Err(reason));
     }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
 use forebay_tier::export::{ABANDONED, abandoned_value};
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, ShardId};
+use forebay_wire::level::Level;
 use forebay_wire::meta::{FsckRead, FsckReply};
 
 use super::ROOT;
@@ -89,6 +90,29 @@ pub(super) async fn sessions_of(
 ) -> Result<Vec<forebay_types::SessionId>, ClientError> {
     let marks = marks_of(fs, view, marks).await?;
     Ok(marks.iter().filter_map(|(_, mark)| session_in(mark)).map(forebay_types::SessionId).collect())
+}
+
+/// The sessions that may have written to a job's workspace: those of all mounts, except its other attempts' nodes.
+pub(super) async fn sessions_in_workspace(
+    fs: &Filesystem,
+    view: InodeId,
+    marks: &str,
+) -> Result<Vec<forebay_types::SessionId>, ClientError> {
+    let mut sessions = sessions_of(fs, view, marks).await?;
+    if fs.cluster().level() < Level::NEWEST {
+        return Ok(sessions);
+    }
+    let mut of_job = BTreeSet::new();
+    let control = fs.lookup(&ROOT, view, forebay_control::view::CONTROL.as_bytes()).await?.ino;
+    if let Some(nodes) = unless_gone(fs.lookup(&ROOT, control, b"nodes").await)? {
+        for attempt in fs.list(&ROOT, nodes.ino).await? {
+            let name = String::from_utf8_lossy(&attempt.name).into_owned();
+            of_job.extend(sessions_of(fs, view, &name).await?);
+        }
+    }
+    let mounts = fs.cluster().mounts(fs.id()).await?;
+    sessions.extend(mounts.into_iter().map(|(session, ..)| session).filter(|session| !of_job.contains(session)));
+    Ok(sessions)
 }
 
 /// Returns a node of an attempt that is paused, cut off or dead. A new shard leader cannot know what it has open.

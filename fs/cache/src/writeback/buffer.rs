@@ -107,6 +107,13 @@ impl WriteBuffer {
         std::mem::replace(self, rest)
     }
 
+    /// Removes and returns the first half of the pieces, which ends no appended write early. A single piece is halved.
+    #[must_use]
+    pub fn take_first_half(&mut self) -> Self {
+        let middle = self.pieces.keys().nth(self.pieces.len() / 2).copied().unwrap_or(0);
+        self.take_below(if self.pieces.len() > 1 { middle } else { middle.midpoint(self.end()) })
+    }
+
     /// Discards all data from offset `size` on.
     pub fn truncate(&mut self, size: u64) {
         self.remove(ByteRange::between(size, u64::MAX));

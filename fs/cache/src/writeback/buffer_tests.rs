@@ -122,3 +122,25 @@ fn holds_fails_after_overwrite_or_truncation() {
     buffer.truncate(4);
     assert!(!changed.holds(&snapshot) && !buffer.holds(&snapshot));
 }
+
+#[test]
+fn halves_end_where_writes_did_until_one_piece_is_left() {
+    let (mut buffer, mut ends) = (WriteBuffer::default(), Vec::new());
+    for len in [7, 9, 5000, 11, 70_001, 3, 3, 4097, 13, 9000] {
+        buffer.write(buffer.end(), vec![1u8; len].into());
+        ends.push(buffer.end());
+    }
+    let (mut left, mut stored) = (vec![buffer], 0);
+    while let Some(mut data) = left.pop() {
+        let (pieces, bytes) = (data.pieces().count(), data.bytes());
+        let first = data.take_first_half();
+        if pieces > 1 {
+            assert!(ends.contains(&first.end()), "{} is inside a write", first.end());
+            left.extend([data, first]);
+        } else {
+            assert_eq!((first.bytes(), data.end()), (bytes / 2, stored + bytes));
+            stored += bytes;
+        }
+    }
+    assert_eq!(Some(&stored), ends.last());
+}

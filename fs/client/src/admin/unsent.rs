@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use forebay_types::{Cred, FsId, InodeId, SessionId, ShardId, limits};
-use forebay_wire::cluster::{ClusterReply, ClusterRequest};
+use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest};
 use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaReply, ReadOp, SnapshotRead, SnapshotReply};
 use forebay_wire::tier::TierError;
@@ -75,6 +75,20 @@ impl Cluster {
 }
 
 impl Filesystem {
+    /// Ends the sessions of a node that is silent, which gives up its unsent writes. Returns their number.
+    pub async fn forget_node(&self, node: &str) -> Result<u64, ClientError> {
+        self.cluster().require_level(Level::NEWEST, "forgetting a node").await?;
+        let mut mounts = self.cluster().mounts(self.id()).await?;
+        mounts.retain(|(_, client, is_silent)| client == node && *is_silent);
+        if mounts.is_empty() {
+            return Err(ClusterError::NotFound { what: "silent node".into(), name: node.to_owned() }.into());
+        }
+        for (session, ..) in &mounts {
+            self.fence(*session).await?;
+        }
+        Ok(mounts.len() as u64)
+    }
+
     /// [`Cluster::await_unsent`] for these inodes. Read them first: that takes the leases from a node which is silent.
     pub async fn await_unsent(
         &self,

@@ -126,8 +126,11 @@ impl<'a> Collector<'a> {
         }
         let digests: Vec<u64> = copies.iter().map(|(digest, ..)| *digest).collect();
         let in_use = self.fs.checker().imports_in_use(&digests, false).await.map_err(explain)?;
-        let needed: BTreeSet<String> =
-            in_use.iter().map(|import| key::replaced(&self.directory, import.digest, &import.etag)).collect();
+        let mut needed = BTreeSet::new();
+        for import in &in_use {
+            needed.insert(key::replaced(&self.directory, import.digest, &import.etag));
+            needed.insert(key::replaced_after_change(&self.directory, import.digest, &import.etag));
+        }
         for (_, key, counted) in copies {
             if needed.contains(&key) {
                 continue;

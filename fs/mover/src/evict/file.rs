@@ -1,12 +1,14 @@
 //! Evicts one file: points its extents back at its source object, or uploads its parts to objects of their own.
 //!
-//! The file's version or a byte comparison establishes that data still equals the source. The file keeps the source's
-//! hashes, so that a read notices any later change of it.
+//! A byte comparison establishes that data still equals the source, whose ETag does not show damage. A sealed file is
+//! only a cache of its source, so its version is enough. The file keeps the source's hashes, so that a read notices any
+//! later change of it.
 
 use bytes::Bytes;
 use forebay_client::Filesystem;
 use forebay_object::Tier;
 use forebay_tier::evict::{Copy, Part, copy, hot_bytes, key, objects, plan};
+use forebay_tier::expected::Expected;
 use forebay_tier::origin::Origin;
 use forebay_types::Attr;
 use forebay_wire::tier::TierError;
@@ -15,7 +17,7 @@ use futures::stream::StreamExt;
 
 use super::objects::NewObject;
 use super::{Evictor, Item};
-use crate::imported::record;
+use crate::imported::{self, record};
 use crate::recall::{OriginTracker, recorded};
 use crate::task::{FileProgress, Work};
 use crate::transfer::{MAX_ATTEMPTS, Moved, PIECE_BYTES, Subject, each_part, window};
@@ -35,6 +37,8 @@ struct Eviction<'a, 'w> {
     fs: Filesystem,
     /// The file's source object, if that object is unchanged.
     origin: Option<(Origin, Tier, Copy)>,
+    /// The hashes of that object.
+    expected: Option<&'a Expected>,
     known: &'a OriginTracker,
     counted: &'a FileProgress<'a>,
 }
@@ -46,9 +50,12 @@ async fn attempt(evictor: &Evictor<'_>, item: &Item<'_>) -> Result<(), TierError
     let origin = source(evictor, subject).await?;
     let known =
         OriginTracker::from(origin.as_ref().map(|(origin, _)| origin.clone()).filter(|origin| origin.version != 0));
+    let mut expected = None;
     if let Some((origin, _)) = &origin {
         record::learn(subject, origin, &known, true).boxed().await?;
+        expected = record::read(subject).await?.filter(|record| record.describes(&origin.object(0)));
     }
+    let expected = expected.as_ref();
     let mut at = range.offset;
     let mut looks = 0;
     let mut cold = false;
@@ -58,9 +65,9 @@ async fn attempt(evictor: &Evictor<'_>, item: &Item<'_>) -> Result<(), TierError
         counted.set(at - range.offset + (window.len - hot_bytes(&extents).min(window.len)));
         let origin = origin.as_ref().map(|(origin, tier)| {
             let copy = if known.is_at(&attr) { Copy::Known } else { copy(&attr, Some(origin)) };
-            (origin.clone(), tier.clone(), copy)
+            (origin.clone(), tier.clone(), if copy == Copy::Known && !attr.sealed { Copy::Likely } else { copy })
         });
-        let eviction = Eviction { evictor, subject, fs: fs.clone(), origin, known: &known, counted };
+        let eviction = Eviction { evictor, subject, fs: fs.clone(), origin, expected, known: &known, counted };
         if !each_part(&objects(plan(&extents)), |parts| Box::pin(eviction.parts(parts))).await?.is_empty() {
             looks += 1;
             if looks >= MAX_ATTEMPTS {
@@ -163,7 +170,13 @@ impl Eviction<'_, '_> {
         let _turn = self.subject.work.stores.up.acquire(origin.tier, part.bytes().min(PIECE_BYTES)).await;
         for piece in Vec::from_iter(part.pieces(PIECE_BYTES)) {
             let range = piece.range;
-            let cold = match tier.get_range(&origin.key, &origin.etag, range).await {
+            let (stores, object) = (&self.subject.work.stores, origin.object(range.offset));
+            // As a recall would read it, which fails for damage anywhere in a block of its hashes.
+            let read = match self.expected {
+                Some(_) => imported::read(stores, self.expected, &object, range.len).boxed().await,
+                None => tier.get_range(&origin.key, &origin.etag, range).await,
+            };
+            let cold = match read {
                 Ok(cold) => cold,
                 Err(error) if error.is_transient() => return Err(error),
                 Err(_) => return Ok(false),

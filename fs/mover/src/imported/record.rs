@@ -16,7 +16,7 @@ use forebay_wire::tier::TierError;
 use forebay_wire::xattr;
 use futures::future::FutureExt;
 
-use super::Source;
+use super::{Source, unless_lost};
 use crate::error;
 use crate::export::upload::hashes_of_file;
 use crate::recall::OriginTracker;
@@ -119,7 +119,11 @@ pub(crate) async fn by_block(
     }
     let source = Source::new(&subject.work.stores, object).await?;
     let hashes = match record.as_ref().map(|record| record.hashes_of(object)) {
-        Some(Some(whole)) if whole.is_one_block() => source.divided(&whole, source.all()).await?,
+        Some(Some(whole)) if whole.is_one_block() => match source.divided(&whole, source.all()).await {
+            // The read then finds a saved copy, or explains the error.
+            Err(TierError::Changed { .. } | TierError::Missing { .. }) => None,
+            divided => divided?,
+        },
         Some(_) => None,
         None => source.hashes_by_store().await?,
     };
@@ -150,13 +154,5 @@ pub(crate) async fn learn(
     match hashes {
         Some(hashes) => keep(subject, &object, &hashes, known).await.map(drop),
         None => Ok(()),
-    }
-}
-
-/// Data that cannot be read has no hashes to keep.
-fn unless_lost(hashed: Result<Hashes, TierError>) -> Result<Option<Hashes>, TierError> {
-    match hashed {
-        Err(error) if error.is_transient() => Err(error),
-        hashed => Ok(hashed.ok()),
     }
 }

@@ -1,7 +1,7 @@
 //! Reads the manifests in and above a source, and tells them and their markers from data.
 
 use forebay_object::{ObjectMeta, Tier};
-use forebay_tier::exports::{Exports, Loading, MANIFEST, is_marker_name, owner};
+use forebay_tier::exports::{Exports, Loading, MANIFEST, MANIFEST_START, is_manifest_name, is_marker_name, owner};
 use forebay_tier::manifest::{ABANDONED_AFTER_SECS, Marker};
 use forebay_tier::name;
 use forebay_types::ByteRange;
@@ -29,37 +29,75 @@ pub(super) async fn above(request: Request<'_>, source: &str) -> Result<(Exports
     let other_owner = move |manifest: &ObjectMeta| {
         owner(&manifest.etag).filter(|owner| only_hashes && *owner != 0 && Some(*owner) != uid)
     };
-    let mut reading = Vec::new();
+    let mut looking = Vec::new();
     for directory in name::with_parents(source).skip(1).chain([""]) {
-        let key = name::join(directory, MANIFEST);
-        let load = async move {
-            let manifest = tier.head(&key).await?;
-            match read(tier, &manifest, source).await {
-                Err(_) if other_owner(&manifest).is_some() => Err(TierError::Missing { url: tier.url(&key) }),
-                loaded => loaded.map(|loaded| (loaded, manifest)),
-            }
-        };
-        reading.push(load.boxed());
+        looking.push(manifests_in(tier, directory).boxed());
     }
-    for loaded in join_all(reading).await.into_iter().rev() {
-        if let Ok((loaded, manifest)) = &loaded
-            && !filter.ignores_deliveries()
-            && let Err(error) = need_finished(tier, manifest, loaded)
-        {
-            match other_owner(manifest) {
-                Some(other) => unfinished.push((other, error)),
-                None => return Err(error),
-            }
+    let mut found = Vec::new();
+    for in_directory in join_all(looking).await.into_iter().rev() {
+        found.extend(in_directory?);
+    }
+    for batch in found.chunks(CONCURRENCY) {
+        let mut reading = Vec::new();
+        for manifest in batch {
+            reading.push(read(tier, manifest, source).boxed());
         }
-        match loaded {
-            Ok((loaded, manifest)) if only_hashes => exports.add_owned_hashes(loaded, &manifest.etag),
-            Ok((loaded, _)) => _ = exports.add(loaded, false),
-            Err(error) if error.is_transient() => return Err(error),
-            // There is none, or the credentials do not reach above the source.
-            Err(_) => {}
+        let all = join_all(reading).await;
+        for (manifest, loaded) in batch.iter().zip(all) {
+            let loaded = match loaded {
+                Ok(loaded) => loaded,
+                Err(error) if error.is_transient() && other_owner(manifest).is_none() => return Err(error),
+                Err(_) => continue,
+            };
+            if !filter.ignores_deliveries()
+                && let Err(error) = need_finished(tier, manifest, &loaded)
+            {
+                match other_owner(manifest) {
+                    Some(other) => unfinished.push((other, error)),
+                    None => return Err(error),
+                }
+            }
+            if only_hashes {
+                exports.add_owned_hashes(loaded, &manifest.etag);
+            } else {
+                _ = exports.add(loaded, false);
+            }
         }
     }
     Ok((exports, unfinished))
+}
+
+/// Finds the manifests directly in a directory. An export takes another name only if the plain one is taken, so most
+/// directories need no listing.
+async fn manifests_in(tier: &Tier, directory: &str) -> Result<Vec<ObjectMeta>, TierError> {
+    let plain = name::join(directory, MANIFEST);
+    let mut found = match tier.head(&plain).await {
+        Ok(manifest) => vec![manifest],
+        Err(error) if error.is_transient() => return Err(error),
+        // Another user's private manifest.
+        Err(TierError::Forbidden { .. }) if !tier.is_object_store() => Vec::new(),
+        // There is none, or the credentials do not reach above the source.
+        Err(_) => return Ok(Vec::new()),
+    };
+    let mut keys = match tier.keys_beginning(directory, MANIFEST_START).await {
+        Err(error) if error.is_transient() => return Err(error),
+        keys => keys.unwrap_or_default(),
+    };
+    keys.retain(|key| *key != plain && is_manifest_name(key));
+    for batch in keys.chunks(CONCURRENCY) {
+        let mut asking = Vec::new();
+        for key in batch {
+            asking.push(tier.head(key).boxed());
+        }
+        for manifest in join_all(asking).await {
+            match manifest {
+                Err(error) if error.is_transient() => return Err(error),
+                manifest => found.extend(manifest.ok()),
+            }
+        }
+    }
+    found.sort_by(|one, other| one.key.cmp(&other.key));
+    Ok(found)
 }
 
 async fn read(tier: &Tier, manifest: &ObjectMeta, source: &str) -> Result<Loading, TierError> {

@@ -117,6 +117,27 @@ impl FileTier {
         entries.chain(stream::once(end).filter_map(future::ready)).boxed()
     }
 
+    pub(crate) async fn keys_beginning(
+        self: Arc<Self>,
+        directory: &str,
+        start: &'static str,
+    ) -> Result<Vec<String>, TierError> {
+        let owned = directory.to_owned();
+        self.block(directory, move |tier| tier.read_keys(&owned, start).map_err(|e| tier.explain(&owned, &e))).await
+    }
+
+    fn read_keys(&self, directory: &str, start: &str) -> io::Result<Vec<String>> {
+        let (dir, mut keys) = (self.open_dir(directory, self.user.as_ref())?, Vec::new());
+        may(&dir, self.user.as_ref(), READ | SEARCH)?;
+        for entry in Dir::from_fd(readable(&dir)?)? {
+            let entry = entry?;
+            if let Some(found) = entry.file_name().to_str().ok().filter(|found| found.starts_with(start)) {
+                keys.push(name::join(directory, found));
+            }
+        }
+        Ok(keys)
+    }
+
     /// Sends every entry below `prefix`.
     fn walk(&self, prefix: &str, first: First, found: &Sender) -> Result<(), TierError> {
         let user = self.user.as_ref();

@@ -32,6 +32,7 @@ const NAMES: [(&str, Algorithm); 6] = [
 pub struct Checksum {
     algorithm: Algorithm,
     value: Vec<u8>,
+    is_etag: bool,
 }
 
 impl Checksum {
@@ -48,18 +49,27 @@ impl Checksum {
             decode(algorithm, amazon.or_else(|| google.find_map(|it| it.trim().strip_prefix(name)?.strip_prefix('=')))?)
         });
         let azure = || text("x-ms-blob-content-md5").or(text("x-ms-blob-type").and(text("content-md5")));
-        // S3's ETag is the MD5, unless the object has parts or is encrypted with another key than the store's.
+        // S3's ETag is the MD5, unless the object has parts, is in a directory bucket, or is encrypted with another
+        // key than the store's.
         let etag = || {
             let is_plain = text("x-amz-server-side-encryption").is_none_or(|kind| kind == "AES256")
-                && text("x-amz-server-side-encryption-customer-algorithm").is_none();
+                && text("x-amz-server-side-encryption-customer-algorithm").is_none()
+                && text("x-amz-storage-class") != Some("EXPRESS_ONEZONE");
             let hex = text("etag").map(|etag| etag.trim_matches('"')).filter(|hex| is_plain && hex.len() == 32)?;
-            Self::new(Algorithm::Md5, u128::from_str_radix(hex, 16).ok()?.to_be_bytes().into())
+            let value = u128::from_str_radix(hex, 16).ok()?.to_be_bytes().into();
+            Some(Self { algorithm: Algorithm::Md5, value, is_etag: true })
         };
         named.or_else(|| decode(Algorithm::Md5, azure()?)).or_else(etag)
     }
 
     fn new(algorithm: Algorithm, value: Vec<u8>) -> Option<Self> {
-        (value.len() == State::new(algorithm).finish().len()).then_some(Self { algorithm, value })
+        (value.len() == State::new(algorithm).finish().len()).then_some(Self { algorithm, value, is_etag: false })
+    }
+
+    /// Whether it is only an ETag that has the form of an MD5. In some stores that is no checksum at all.
+    #[must_use]
+    pub fn is_etag(&self) -> bool {
+        self.is_etag
     }
 
     /// Begins to compare data with the checksum.

@@ -38,7 +38,8 @@ fn every_stores_checksum_tells_right_bytes_from_wrong_ones() {
 
 #[test]
 fn what_is_no_checksum_of_the_data_is_ignored() {
-    let responses: [Headers<'_>; 6] = [
+    let responses: [Headers<'_>; 7] = [
+        &[MD5_ETAG, ("x-amz-storage-class", "EXPRESS_ONEZONE")],
         &[("etag", "\"25f9e794323b453885f5181f1b624d0b-2\"")],
         &[("etag", "\"0x8DC1234567890AB\"")],
         &[MD5_ETAG, ("x-amz-server-side-encryption", "aws:kms")],

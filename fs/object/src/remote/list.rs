@@ -42,6 +42,28 @@ impl RemoteTier {
         pages.try_flatten().boxed()
     }
 
+    pub(crate) async fn keys_beginning(&self, directory: &str, start: &str) -> Result<Vec<String>, TierError> {
+        let above = self.root.key_prefix(directory);
+        let (kind, prefix) = (self.root.kind, &format!("{above}{start}"));
+        let (mut pager, mut keys) = (Pager::new(), Vec::new());
+        while let Some(cursor) = pager.next.clone() {
+            let cursor = &cursor;
+            let page =
+                self.request(
+                    Retry::Brief,
+                    |backend| async move { page::fetch(&backend, kind, prefix, cursor, None).await },
+                );
+            let page = page.await;
+            for entry in page.and_then(|page| pager.advance(page)).map_err(|fault| self.explain(directory, fault))? {
+                let found = entry.key.strip_prefix(above.as_str()).unwrap_or_default();
+                if found.starts_with(start) && !found.contains('/') {
+                    keys.push(name::join(directory, found));
+                }
+            }
+        }
+        Ok(keys)
+    }
+
     async fn next_page(
         &self,
         directory: &str,

@@ -9,7 +9,7 @@ use forebay_testbed::directories::{directory, make, names};
 use forebay_testbed::{FILESYSTEM, Plan, Testbed, until};
 use forebay_tier::exports::{MANIFEST, MARKER};
 use forebay_types::{Cred, InodeId, TaskId, TierId};
-use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterReply, TierCredentials};
+use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterError, ClusterReply, TierCredentials};
 use forebay_wire::tier::{Conflict, Delivery, TaskSpec, TierError, TierUser};
 
 const ROOT: Cred = Cred::ROOT;
@@ -94,6 +94,24 @@ impl World {
         Ok(all)
     }
 
+    /// A node that has closed a file in `dir` and has not sent it. It runs only inside its runtime's `block_on`.
+    fn paused_writer(&self, dir: InodeId) -> (tokio::runtime::Runtime, Filesystem) {
+        let node = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let work = async {
+            let fs = self.bed.mount_delegating("paused").await;
+            fs.reopen_ended_sessions("paused").await.unwrap();
+            let is_unsent = async || {
+                let _ = fs.unlink(&ROOT, dir, b"closed").await;
+                make(&fs, dir, "closed", "data".into()).await;
+                fs.operations_not_sent() > 0
+            };
+            until("the directory is delegated", SOON, is_unsent).await;
+            fs
+        };
+        let paused = tokio::task::block_in_place(|| node.block_on(work));
+        (node, paused)
+    }
+
     async fn assert_unfinished(&self, prefix: &str, exclude: &[&str]) {
         let error = self.staged(prefix, exclude).await.unwrap_err().to_string();
         assert!(error.contains("has not finished"), "{prefix}: {error}");
@@ -142,6 +160,29 @@ async fn a_first_delivery_is_not_staged_until_it_has_finished() {
     world.fs.unlink(&ROOT, dir, b"a").await.unwrap();
     world.run(world.delivery(dir, Some(1), Conflict::Fail)).await.unwrap();
     assert_eq!(world.staged("out/", &[]).await.unwrap(), ["b", "other", "sub"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_second_output_at_a_destination_counts_for_a_source_below_it() {
+    let world = World::new().await;
+    let first = world.results("first", &["a"]).await;
+    world.run(world.delivery(first, Some(1), Conflict::Fail)).await.unwrap();
+    let second = world.results("second", &[]).await;
+    let sub = world.fs.mkdir(&ROOT, second, b"sub", 0o755).await.unwrap().ino;
+    for name in ["b", "c"] {
+        make(&world.fs, sub, name, "data".into()).await;
+    }
+    world.mock.quirk(|request, bucket| match (request.method.as_str(), request.key()) {
+        ("PUT", "out/sub/c") => error(403, "AccessDenied", ""),
+        _ => bucket.answer(&request),
+    });
+    world.run(world.delivery(second, Some(2), Conflict::Fail)).await.unwrap_err();
+    world.assert_unfinished("out/sub/", &[]).await;
+
+    world.mock.quirk(|request, bucket| bucket.answer(&request));
+    world.fs.unlink(&ROOT, sub, b"b").await.unwrap();
+    world.run(world.delivery(second, Some(2), Conflict::Fail)).await.unwrap();
+    assert_eq!(world.staged("out/sub/", &[]).await.unwrap(), ["c"]);
 }
 
 /// The other writer's object appears after the last lookup of the key.
@@ -197,20 +238,7 @@ async fn deliveries_take_turns_in_a_store_that_ignores_conditions() {
 async fn a_snapshot_and_an_export_wait_for_a_silent_node_or_name_it() {
     let world = World::new().await;
     let (dir, unrelated) = (world.results("results", &[]).await, world.results("unrelated", &["f"]).await);
-    // The node runs only inside `block_on`.
-    let node = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let work = async {
-        let fs = world.bed.mount_delegating("paused").await;
-        fs.reopen_ended_sessions("paused").await.unwrap();
-        let is_unsent = async || {
-            let _ = fs.unlink(&ROOT, dir, b"closed").await;
-            make(&fs, dir, "closed", "data".into()).await;
-            fs.operations_not_sent() > 0
-        };
-        until("the directory is delegated", SOON, is_unsent).await;
-        fs
-    };
-    let paused = tokio::task::block_in_place(|| node.block_on(work));
+    let (node, paused) = world.paused_writer(dir);
     let (cluster, id) = (world.fs.cluster(), world.fs.id());
     let export = || world.run(world.delivery(dir, None, Conflict::Fail));
 
@@ -231,4 +259,28 @@ async fn a_snapshot_and_an_export_wait_for_a_silent_node_or_name_it() {
     assert_eq!(found.size, 4);
     drop((paused, stop));
     running.join().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_silent_node_is_forgotten_and_then_holds_up_nothing() {
+    let world = World::new().await;
+    let dir = world.results("results", &["stored"]).await;
+    let alive = world.bed.mount_delegating("alive").await;
+    alive.reopen_ended_sessions("alive").await.unwrap();
+    let assert_refused = async |name: &str| {
+        let refused = world.fs.forget_node(name).await;
+        assert!(matches!(refused, Err(ClientError::Cluster(ClusterError::NotFound { .. }))), "{name}: {refused:?}");
+    };
+    assert_refused("alive").await;
+    assert_refused("unknown").await;
+    let (node, paused) = world.paused_writer(dir);
+
+    let forget = until("the node is forgotten", SOON, async || world.fs.forget_node("paused").await.is_ok());
+    let (exported, ()) = tokio::join!(world.run(world.delivery(dir, None, Conflict::Fail)), forget);
+    exported.unwrap();
+    assert_eq!(world.mock.data("out/stored"), b"results");
+    world.fs.cluster().create_snapshot(world.fs.id(), "after").await.unwrap();
+    assert_refused("paused").await;
+    drop(paused);
+    node.shutdown_background();
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use forebay_client::{ClientError, Cluster, Filesystem};
 use forebay_s3_server::Mock;
-use forebay_testbed::directories::directory;
+use forebay_testbed::directories::{directory, make};
 use forebay_testbed::files::pattern;
 use forebay_testbed::{FILESYSTEM, Plan, Testbed};
 use forebay_tier::expected::is_damaged;
@@ -51,10 +51,30 @@ impl World {
         world
     }
 
+    /// A cluster whose tier is an empty bucket.
+    async fn with_bucket() -> (Mock, Self) {
+        let (mock, world) = (Mock::start(1), Self::new(&[]).await);
+        let attach = AttachTier {
+            fs: FILESYSTEM.into(),
+            name: "bucket".into(),
+            url: "s3://b".into(),
+            endpoint: mock.endpoints[0].clone(),
+            region: String::new(),
+            credentials: TierCredentials { access_key: "dummy".into(), secret_key: "dummy".into() },
+        };
+        let reply = world.fs.cluster().administer(AdminRequest::AttachTier(attach)).await;
+        let Ok(ClusterReply::Tier { tier, .. }) = reply else { panic!("{reply:?}") };
+        (mock, Self { tier, ..world })
+    }
+
     async fn export(&self, root: InodeId, prefix: &str) -> Progress {
+        self.export_with(root, prefix, Conflict::Fail).await
+    }
+
+    async fn export_with(&self, root: InodeId, prefix: &str, conflict: Conflict) -> Progress {
         let (fs, tier) = (self.fs.id(), self.tier);
         let (prefix, manifest, marker, label) = (prefix.into(), MANIFEST.into(), MARKER.into(), "test".into());
-        let (as_user, conflict) = (None, Conflict::Fail);
+        let as_user = None;
         self.run(TaskSpec::Export { fs, root, tier, prefix, as_user, conflict, manifest, marker, label }).await
     }
 
@@ -243,18 +263,7 @@ async fn a_source_without_a_manifest_must_keep_the_bytes_of_its_first_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stores_checksum_is_checked_and_a_verified_object_survives_a_new_etag() {
-    let (mock, world) = (Mock::start(1), World::new(&[]).await);
-    let attach = AttachTier {
-        fs: FILESYSTEM.into(),
-        name: "bucket".into(),
-        url: "s3://b".into(),
-        endpoint: mock.endpoints[0].clone(),
-        region: String::new(),
-        credentials: TierCredentials { access_key: "dummy".into(), secret_key: "dummy".into() },
-    };
-    let reply = world.fs.cluster().administer(AdminRequest::AttachTier(attach)).await;
-    let Ok(ClusterReply::Tier { tier, .. }) = reply else { panic!("{reply:?}") };
-    let world = World { tier, ..world };
+    let (mock, world) = World::with_bucket().await;
     // The CRC-32 of that many zeros. Like Amazon's, this store sends it only when asked, and only for a whole object.
     for (size, crc) in [(5000, "2OUOqA=="), (20_000_000, "I/VT/Q==")] {
         mock.quirk(move |request, bucket| {
@@ -405,4 +414,70 @@ async fn a_hot_copy_that_was_not_checked_is_not_shared() {
     let donors = serde_json::to_vec(&[Donor { root, prefix: "out".into() }]).unwrap();
     world.fs.setxattr(&ROOT, dir, DONORS_XATTR.as_bytes(), &donors, XattrWhen::Always).await.unwrap();
     assert_damaged(&world.recall(dir, None).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_saves_an_object_with_a_new_etag_only_for_files_with_hashes() {
+    let size = 2_000_000;
+    let world = World::new(&[size]).await;
+    let (hashed, plain) = (world.import("hashed", "out/", false).await, world.import("plain", "set/", false).await);
+    world.flip_in("set", size, 1000);
+    for prefix in ["out", "set"] {
+        let file = std::fs::File::options().write(true).open(world.cold.join(prefix).join(name(size))).unwrap();
+        file.set_modified(std::time::SystemTime::now() + std::time::Duration::from_secs(5)).unwrap();
+        // The second export must not save the first one's data in the place of the copy.
+        for byte in [1, 2] {
+            let results = directory(&world.fs, format!("{prefix}{byte}").as_bytes()).await;
+            make(&world.fs, results, &name(size), vec![byte; size].into()).await;
+            assert_eq!(world.export_with(results, prefix, Conflict::Overwrite).await.state, TaskState::Done);
+        }
+    }
+    let collect = TaskSpec::Collect { fs: world.fs.id(), dry_run: false, legacy: false };
+    assert_eq!(world.run(collect).await.state, TaskState::Done);
+    assert_eq!(world.recall(hashed, None).await.state, TaskState::Done);
+    world.assert_hot_and_right(hashed, size).await;
+    let ended = world.recall(plain, None).await;
+    assert!(matches!(ended.state, TaskState::Failed(TierError::Changed { .. })), "{ended:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_eviction_uploads_a_file_whose_source_is_damaged() {
+    let sizes = [5000, 9_000_000];
+    let world = World::new(&sizes).await;
+    let dir = world.import("input", "set/", false).await;
+    assert_eq!(world.recall(dir, None).await.state, TaskState::Done);
+    sizes.iter().for_each(|size| world.flip_in("set", *size, size - 1));
+    let evict = TaskSpec::Evict { fs: world.fs.id(), root: dir, range: None, tier: world.tier };
+    assert_eq!(world.run(evict).await.state, TaskState::Done);
+    assert_eq!(world.recall(dir, None).await.state, TaskState::Done);
+    for size in sizes {
+        world.assert_hot_and_right(dir, size).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_etag_counts_as_an_md5_unless_the_stores_other_objects_show_otherwise() {
+    let (mock, world) = World::with_bucket().await;
+    let put = |key: String, data: &str| {
+        mock.put(&key, data);
+        // The MD5 of "123456789".
+        let etag = "\"25f9e794323b453885f5181f1b624d0b\"";
+        mock.state().bucket.objects.get_mut(&key).unwrap().headers.insert("etag".into(), etag.into());
+    };
+    // Alone, and then beside a sound object and other damaged ones.
+    put("md5/damaged".into(), "123456788");
+    assert_damaged(&world.recall(world.import("alone", "md5/", false).await, None).await);
+    for (name, data) in [("a", "123456787"), ("b", "123456786"), ("sound", "123456789")] {
+        put(format!("md5/{name}"), data);
+    }
+    let ended = world.recall(world.import("beside", "md5/", false).await, None).await;
+    assert_damaged(&ended);
+    assert_eq!(ended.done_files, 1);
+
+    let sizes = [5000, 5001, 20_000_000];
+    sizes.iter().for_each(|size| put(format!("opaque/{}", name(*size)), &"\0".repeat(*size)));
+    let dir = world.import("opaque", "opaque/", false).await;
+    for size in sizes.into_iter().rev() {
+        assert!(world.page(None, world.attr(dir, size).await.ino, 0).await.unwrap() == [0; 4096]);
+    }
 }

@@ -109,6 +109,13 @@ pub fn replaced(directory: &str, import_digest: u64, etag: &str) -> String {
     format!("{directory}/{REPLACED}/{import_digest:016x}-{:016x}{SUFFIX}", hash(etag))
 }
 
+/// Returns the key of the saved copy of an imported object that had another ETag than `etag` by then.
+#[must_use]
+pub fn replaced_after_change(directory: &str, import_digest: u64, etag: &str) -> String {
+    // No ETag has a line break.
+    replaced(directory, import_digest, &format!("{etag}\nchanged"))
+}
+
 /// Returns the [`import_digest`] in a key of [`replaced`], or `None` for any other key.
 #[must_use]
 pub fn replaced_digest(directory: &str, key: &str) -> Option<u64> {

@@ -5,11 +5,11 @@ use std::time::Duration;
 use forebay_client::Filesystem;
 use forebay_purge::requests;
 use forebay_purge::store::Store;
-use forebay_testbed::directories::{directory_of, leader, make, names, read};
+use forebay_testbed::directories::{directory, directory_of, leader, make, names, read};
 use forebay_testbed::files::pattern;
 use forebay_testbed::{Plan, Testbed};
 use forebay_types::{ByteRange, Cred, ShardId};
-use forebay_wire::meta::XattrWhen;
+use forebay_wire::meta::{RenameHow, XattrWhen};
 use forebay_wire::purge::{PurgePolicy, Selection, XATTR};
 use tokio::time::{Instant, sleep};
 
@@ -81,6 +81,33 @@ fn a_copy_is_a_use_that_outlasts_a_failover() {
         wait_for("the purge", 200, async || purged(&fs).await > 0).await;
         assert_eq!(purged(&fs).await, 1);
         fs.lookup(&ROOT, dir, b"used").await.unwrap();
+    });
+}
+
+#[test]
+fn an_exemption_follows_renames_until_it_ends() {
+    crate::simulate(async || {
+        let bed = Testbed::start(Plan::THREE).await;
+        let fs = bed.mount("writer").await;
+        let (top, kept) = (directory(&fs, b"top").await, directory(&fs, b"kept").await);
+        make(&fs, kept, "f", pattern(100, 1)).await;
+        make(&fs, top, "single", pattern(100, 2)).await;
+        make(&fs, top, "idle", pattern(100, 3)).await;
+        set_policy(&fs, 86_400).await;
+        let mut policy = forebay_purge::store::policy(&fs).await.unwrap().unwrap();
+        (policy.after_s, policy.exempt_paths) = (25, vec!["/kept".to_owned(), "/top/single".to_owned()]);
+        let value = serde_json::to_vec(&policy).unwrap();
+        fs.setxattr(&ROOT, fs.root(), XATTR.as_bytes(), &value, XattrWhen::Always).await.unwrap();
+        wait_for("the purge", 200, async || purged(&fs).await == 1).await;
+
+        for (from, to) in [((fs.root(), "kept"), "moved"), ((top, "single"), "renamed")] {
+            fs.rename(&ROOT, (from.0, from.1.as_bytes()), (top, to.as_bytes()), RenameHow::NoReplace).await.unwrap();
+        }
+        // Several passes.
+        sleep(Duration::from_secs(150)).await;
+        assert_eq!(purged(&fs).await, 1);
+        set_policy(&fs, 25).await;
+        wait_for("the end of the exemption", 200, async || purged(&fs).await == 3).await;
     });
 }
 

@@ -2,7 +2,7 @@
 //! byte by byte. At its end everything is deleted, and no chunk or object may be left.
 //!
 //! Each round runs every operation of [`OPERATIONS`] in a random order, so a new feature joins by adding its own.
-//! `FOREBAY_SEED=N` replays a sequence.
+//! `FOREBAY_SEED=N` replays a sequence up to its first full quota or drive. The rest depends on how much has fitted.
 
 mod checks;
 mod copies;
@@ -12,7 +12,7 @@ mod gateway;
 mod processes;
 mod tiering;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use forebay_tests::cluster::MOUNT;
@@ -79,6 +79,8 @@ struct Run {
     uploads: BTreeMap<String, Tree>,
     /// The directories of the tier that are imported or exported, with their files.
     sources: BTreeMap<String, Tree>,
+    /// The sources that have had an export which lacked some of their files.
+    mixed: BTreeSet<String>,
     has_policy: bool,
     /// Whether the next isolated client is cut off, or else paused.
     cuts_link: bool,
@@ -110,6 +112,7 @@ impl Run {
             others,
             uploads,
             sources,
+            mixed: BTreeSet::new(),
             has_policy: false,
             cuts_link: encrypt,
             nodes,

@@ -24,8 +24,9 @@ impl Run {
                 ("cow", format!("truncate -s 1 [a-z]*; forebay job out . file://{COLD}/{target}/ --async --overwrite"))
             }
         };
+        let all = self.all_files_of(&source, "exclude");
         let script = format!(
-            "#!/bin/bash -e\n#SBATCH -o /dev/null\n#FOREBAY in file://{COLD}/{source}/ as=data mode={mode}\n\
+            "#!/bin/bash -e\n#SBATCH -o /dev/null\n#FOREBAY in file://{COLD}/{source}/ as=data mode={mode}{all}\n\
              #FOREBAY scratch keep=0s\n#FOREBAY out work:result/ file://{COLD}/{target}/ conflict=overwrite\n\
              mkdir $FOREBAY_WORK/result\ncd $FOREBAY_IN_DATA/\n\
              for name in [a-z]*; do {{ cat $name; echo $SLURM_JOB_ID; }} >$FOREBAY_WORK/result/$name; done\n{early}\n"

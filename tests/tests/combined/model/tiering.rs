@@ -15,11 +15,17 @@ impl Run {
         name
     }
 
+    /// The option that takes all files of a source. By default, those that only an earlier export had are left out.
+    pub(super) fn all_files_of(&self, source: &str, option: &str) -> String {
+        if self.mixed.contains(source) { format!(" {option}=_forebay_manifest.json") } else { String::new() }
+    }
+
     pub(super) fn import(&mut self) {
         let known = self.pick(names(&self.sources)).filter(|_| self.below(2) == 0);
         let source = known.unwrap_or_else(|| self.new_source());
         let dir = self.new_name(&format!("from-{source}-"));
-        self.shell(0, &format!("fb fs import demo file://$COLD/{source}/ /data/{dir}"));
+        let all = self.all_files_of(&source, "--exclude");
+        self.shell(0, &format!("fb fs import demo file://$COLD/{source}/ /data/{dir}{all}"));
         let files = self.sources[&source].iter().map(|(name, data)| (format!("{dir}/{name}"), data.clone()));
         self.live.extend(files);
     }
@@ -31,7 +37,11 @@ impl Run {
         let source = own.or_else(|| self.pick(names(&self.sources))).unwrap();
         self.expire_killed_clients();
         self.shell(0, &format!("fb fs export demo /data/{dir} file://$COLD/{source}/ --conflict overwrite"));
-        self.sources.get_mut(&source).unwrap().extend(part(&self.live, &dir));
+        let (exported, files) = (part(&self.live, &dir), self.sources.get_mut(&source).unwrap());
+        if files.keys().any(|name| !exported.contains_key(name)) {
+            self.mixed.insert(source);
+        }
+        files.extend(exported);
     }
 
     fn some_path(&mut self) -> String {

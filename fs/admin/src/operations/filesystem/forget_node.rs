@@ -1,9 +1,7 @@
 //! Ends the sessions of a node that will not return, so that nothing waits for it any longer.
 
 use clap::Args;
-use forebay_client::{ClientError, Filesystem};
-use forebay_wire::cluster::ClusterError;
-use forebay_wire::level::Level;
+use forebay_client::Filesystem;
 
 use crate::operations::{Connection, Operation};
 use crate::replies::filesystems::ForgottenNode;
@@ -22,17 +20,8 @@ impl Operation for ForgetNode {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let forget = async |fs: &Filesystem| {
-            fs.cluster().require_level(Level::NEWEST, "forgetting a node").await?;
-            let mut mounts = fs.cluster().mounts(fs.id()).await?;
-            mounts.retain(|(_, node, is_silent)| *node == self.node && *is_silent);
-            if mounts.is_empty() {
-                let missing = ClusterError::NotFound { what: "silent node".into(), name: self.node.clone() };
-                return Err(ClientError::from(missing).into());
-            }
-            for (session, ..) in &mounts {
-                fs.fence(*session).await?;
-            }
-            Ok(ForgottenNode { node: self.node.clone(), sessions: mounts.len() as u64 })
+            let sessions = fs.forget_node(&self.node).await?;
+            Ok(ForgottenNode { node: self.node.clone(), sessions })
         };
         connection.with_filesystem(&self.fs, forget).await
     }

@@ -6,7 +6,7 @@ use forebay_client::{ClientError, Filesystem};
 use forebay_control::stager::{StagerReply, StagerRequest};
 use forebay_directive::print_duration;
 use forebay_purge::store::{self, Store};
-use forebay_purge::{requests, usage};
+use forebay_purge::{exempt, requests, usage};
 use forebay_tier::evict::policy::STAGER_DIRECTORIES;
 use forebay_types::{Cred, Errno, FileKind, limits};
 use forebay_wire::meta::XattrWhen;
@@ -121,6 +121,7 @@ impl Operation for Set {
                 return Ok(Some(requests::dry_run(fs, &policy).await?));
             }
             Store::open(fs).await?;
+            exempt::mark(fs, &policy.exempt_paths).await?;
             write(fs, &policy).await.map(|()| None)
         };
         let would_purge = connection.with_filesystem(&self.fs, set).await?;
