@@ -162,6 +162,7 @@ impl Scan<'_> {
             self.entry(tree, entry?, &mut links).await?;
         }
         self.release("").await;
+        self.refuse_missing(tree);
         for (key, directory) in std::mem::take(&mut self.exports.directories) {
             if let Some(path) = tree.path_of(&key) {
                 self.directory(&key, path, directory);
@@ -232,11 +233,13 @@ impl Scan<'_> {
                 links.push((key, Link { target, is_recorded: false, resolves_to: None, mtime: Some(mtime) }));
             }
             Entry::Special(key) => {
+                self.exports.unseen.remove(&key);
                 if let Some(path) = tree.path_of(&key).filter(|path| self.selects(path)) {
                     self.contents.leave_out(LeftOutReason::Special, &path);
                 }
             }
             Entry::Unusable { key, is_directory, error } => {
+                self.exports.unseen.remove(&key);
                 if let Some(path) = tree.path_of(&key) {
                     self.unusable(&key, path, is_directory, error);
                 }

@@ -4,7 +4,7 @@
 //! A manifest can be written by any user with access to its directory. It only adds names to that directory, and it
 //! describes a file only as long as the object has the recorded ETag.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use forebay_types::Timestamp;
@@ -103,6 +103,8 @@ pub struct Exports {
     /// The files that manifests above the source in a directory tier list: the hashes of the manifest's directory
     /// and of the key, and the manifest's owner.
     listed_above: HashSet<(u64, u64, u32)>,
+    /// The keys of the listed files that the listing has not [shown](Self::supersede) yet.
+    pub unseen: BTreeSet<String>,
     /// The symlinks that exist only in manifests.
     pub links: BTreeMap<String, Link>,
     /// The directories that manifests describe.
@@ -130,6 +132,7 @@ pub struct Loading {
     reader: Reader,
     totals: (u64, u64),
     files: Vec<(FileId, (u16, Timestamp))>,
+    keys: Vec<String>,
     hashes: Vec<(FileId, blake3::Hash)>,
     blocks: Vec<(String, String)>,
     links: Vec<SymlinkEntry>,
@@ -148,11 +151,12 @@ impl Loading {
     pub fn new(key: &str, source: &str) -> Self {
         let (reader, totals, files, hashes, links, empty, attributes, earlier) = Default::default();
         let (key, source) = (key.to_owned(), name::trim(source).to_owned());
-        let (blocks, is_source_unfinished, written_at) = Default::default();
+        let (blocks, keys, is_source_unfinished, written_at) = Default::default();
         Self {
             key,
             source,
             blocks,
+            keys,
             reader,
             totals,
             files,
@@ -172,6 +176,7 @@ impl Loading {
             key,
             source,
             blocks,
+            keys,
             reader,
             totals,
             files,
@@ -192,6 +197,8 @@ impl Loading {
                 *totals = (totals.0 + 1, totals.1.saturating_add(file.size));
                 let known = key_of(&file.path).filter(|_| is_valid(file.mtime));
                 files.extend(known.map(|key| (file_id(&key, &file.etag), (file.mode, file.mtime))));
+                // A scan does not pass a manifest on like other objects.
+                keys.extend(key_of(&file.path).filter(|key| !is_manifest_name(key)));
                 hashes.extend(hash_of(&file));
                 if (1..=TEXT_MAX_BYTES).contains(&file.blocks.len()) && key_of(&file.path).is_some() {
                     blocks.push((file.blake3, file.blocks));
@@ -246,6 +253,7 @@ impl Exports {
         let (directory, own_name) = name::split(&loaded.key);
         let (files, bytes) = loaded.totals;
         self.add_earlier(&loaded, None);
+        self.unseen.extend(loaded.keys);
         self.hashes.extend(loaded.hashes.into_iter().map(|(id, hash)| (id, (None, hash))));
         self.blocks.extend(loaded.blocks);
         let named = (own_name != MANIFEST).then(|| own_name.to_owned());
@@ -344,9 +352,14 @@ impl Exports {
         self.markers.contains(&(hash(name::split(key).0), size_bytes))
     }
 
-    /// Forgets the symlinks and directories that the entry `key`, which exists now, has replaced.
+    /// Notes that the entry `key` exists, and forgets the files, symlinks and directories that it has replaced.
     pub fn supersede(&mut self, key: &str, is_directory: bool) {
+        self.unseen.remove(key);
         if !is_directory {
+            // A symlink may have taken the place of their directory. '0' follows '/'.
+            if !self.unseen.is_empty() {
+                self.unseen.extract_if(format!("{key}/")..format!("{key}0"), |_| true).for_each(drop);
+            }
             self.directories.remove(key);
         }
         if !self.links.is_empty() {

@@ -152,6 +152,21 @@ impl Scan<'_> {
         found.map_or(Ok(()), |(_, error)| Err(error.clone()))
     }
 
+    /// Refuses the selected files that a manifest lists, and that the listing of a tree has not had.
+    pub(super) fn refuse_missing(&mut self, tree: &Tree) {
+        let unseen = std::mem::take(&mut self.exports.unseen);
+        for key in unseen.iter().filter(|_| !self.request.filter.ignores_deliveries()) {
+            if let Some(path) = tree.path_of(key).filter(|path| self.selection.takes(path)) {
+                let reason = format!(
+                    "{} is missing from its delivery (repeat that, or delete its manifest; exclude={MANIFEST} takes the \
+                     files as they are)",
+                    self.request.tier.url(key)
+                );
+                self.contents.refuse(&path, TierError::Invalid { reason });
+            }
+        }
+    }
+
     /// Whether an object is to be left out, because only an earlier delivery had it.
     pub(super) fn is_earlier(&self, object: &ObjectMeta) -> bool {
         self.exports.is_earlier(&object.key, &object.etag, object.mtime) && !self.request.filter.ignores_deliveries()

@@ -134,6 +134,11 @@ async fn files_that_the_last_delivery_lacks_are_not_staged() {
     assert_eq!(world.staged("out/", &["*.json"]).await.unwrap(), ["1", "2", "README"]);
     assert!(matches!(world.staged("out/3", &[]).await, Err(TierError::Invalid { .. })));
     assert_eq!(world.staged("out/", &[MANIFEST]).await.unwrap(), ["1", "2", "3", "4", "README"]);
+
+    world.mock.state().bucket.objects.remove("out/2");
+    let error = world.staged("out/", &[]).await.unwrap_err().to_string();
+    assert!(error.contains("out/2 is missing from its delivery"), "{error}");
+    assert_eq!(world.staged("out/", &["2"]).await.unwrap(), ["1", "README"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

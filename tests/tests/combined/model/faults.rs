@@ -31,9 +31,9 @@ impl Run {
     fn write_until(&mut self, dir: &str, full: ErrorKind) {
         // The tiering policy would free space as fast as it is used.
         self.shell(0, "setfattr -n trusted.forebay.hold.fill -v 1 $M/data");
-        let mut refused = 0;
-        for _ in 0..1000 {
-            let (node, path, mut data) = (self.below(2), format!("{dir}/{}", self.new_name("f")), self.noise());
+        let (mut refused, name) = (0, self.new_name("f"));
+        for number in 0..1000 {
+            let (node, path, mut data) = (self.below(2), format!("{dir}/{name}-{number}"), self.noise());
             let (mut file, mut done) = (File::create(self.data(node).join(&path)).unwrap(), 0);
             while done < data.len() {
                 match file.write(&data[done..]) {

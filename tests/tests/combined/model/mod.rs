@@ -165,8 +165,10 @@ impl Run {
     fn round(&mut self) {
         let mut due: Vec<_> = OPERATIONS.iter().flat_map(|&(run, times)| std::iter::repeat_n(run, times)).collect();
         while !due.is_empty() {
-            let place = self.below(due.len());
+            let (place, next) = (self.below(due.len()), self.numbers.draw());
             due.swap_remove(place)(self);
+            // Filling draws until a write fails, which must not change the operations after it.
+            self.numbers = Numbers(next);
         }
     }
 }
