@@ -2,7 +2,7 @@
 //!
 //! A gateway keeps no state of its own, so any gateway can serve any request. `s3s` parses requests and verifies their
 //! signatures. [`bucket`] turns a request's key into a POSIX user, and the shards check every call for that user.
-//! `docs/internals/s3.md` has the design.
+//! The gateway takes no delegations, so each change of a name is durable when it returns.
 #![forbid(unsafe_code)]
 
 mod bucket;

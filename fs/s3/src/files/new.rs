@@ -1,4 +1,5 @@
 //! A file that is written without a name, and gets its key only when it is complete and durable.
+//! It is created in the key's lowest existing directory, whose quota and default ACL it gets.
 
 use std::ops::Range;
 use std::time::Instant;
