@@ -107,17 +107,25 @@ fn ini(text: &str) -> Result<BTreeMap<String, Profile>, String> {
         let section = unquoted(section.strip_prefix("profile ").unwrap_or(&section));
         let section = if section.eq_ignore_ascii_case(DEFAULT) { DEFAULT } else { section };
         let profile = profiles.entry(section.to_owned()).or_default();
-        let commands = ["export ", "set ", "SET "];
-        let name = commands.iter().find_map(|command| name.strip_prefix(command)).unwrap_or(&name);
-        let lower = name.to_ascii_lowercase();
+        let bare = without_command(&name);
+        let lower = bare.to_ascii_lowercase();
         if lower == "credential_process" {
-            profile.set(name, &value);
+            profile.set(bare, &value);
         } else if lower.replace('_', "").ends_with("connectionstring") {
             connection_string(profile, unquoted(&value));
         } else if value.contains(";AccountKey=") || value.contains(";SharedAccessSignature=") {
-            connection_string(profile, &format!("{name}={value}"));
+            connection_string(profile, &format!("{bare}={value}"));
+        } else if bare != name || bare == bare.to_ascii_uppercase() {
+            let mut next = Some((bare, value.as_str()));
+            while let Some((name, text)) = next {
+                let value;
+                (value, next) = shell_value(text);
+                profile.set(name, unquoted(value));
+            }
+        } else if !value.starts_with(['"', '\'']) && shell_value(without_comment(&value)).1.is_some() {
+            return Err("has two assignments in one line: put each on a line of its own".to_owned());
         } else {
-            profile.set(name, unquoted(&value));
+            profile.set(bare, unquoted(&value));
         }
     }
     Ok(profiles)
@@ -146,6 +154,30 @@ fn entries(text: &str) -> Result<Vec<(String, String, Option<String>)>, String> 
     Ok(all)
 }
 
+fn without_command(name: &str) -> &str {
+    ["export ", "set ", "SET "].iter().find_map(|command| name.strip_prefix(command)).unwrap_or(name)
+}
+
+/// Splits the text after a `=` of a shell's line into its value, and the name and the text of the next assignment.
+fn shell_value(text: &str) -> (&str, Option<(&str, &str)>) {
+    let text = text.trim();
+    let is_separator = |c: char| c == ';' || c.is_whitespace();
+    let quoted = ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.find(*quote)).map_or(0, |len| len + 2);
+    for (at, _) in text.match_indices(is_separator).filter(|(at, _)| *at >= quoted) {
+        let rest = without_command(text[at..].trim_start_matches(|c| is_separator(c) || c == '&'));
+        let is_variable =
+            |name: &str| name.contains('_') && name.trim().chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let next = rest.split_once('=').filter(|(name, _)| is_variable(name));
+        if next.is_some()
+            || rest.is_empty()
+            || (rest.starts_with('#') && text[..text.len() - rest.len()].ends_with(char::is_whitespace))
+        {
+            return (&text[..at], next);
+        }
+    }
+    (text, None)
+}
+
 fn connection_string(profile: &mut Profile, text: &str) {
     for (name, value) in text.split(';').filter_map(|part| part.split_once('=')) {
         profile.set(name, value.trim());
@@ -160,6 +192,10 @@ fn unquoted(value: &str) -> &str {
             return inner.trim();
         }
     }
+    without_comment(value)
+}
+
+fn without_comment(value: &str) -> &str {
     let comment = value.match_indices(['#', ';']).find(|(at, _)| value[..*at].ends_with(char::is_whitespace));
     value[..comment.map_or(value.len(), |(at, _)| at)].trim_end()
 }
