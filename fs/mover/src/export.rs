@@ -229,6 +229,10 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
     work.task.set_left_out(outline.left_out);
     // Not retried here: if the tier was unmounted meanwhile, the files must be copied again.
     identity::need_mounted(&work.stores, to.tier).await?;
+    if !manifest.files.is_empty() {
+        let directory = keys.beside("");
+        manifest.place = work.retry(|| tier.place(name::trim(&directory))).await?;
+    }
     unfinished::carry_over(&mut manifest, before, source.kind());
     destination.commit(manifest, 0o600 | export.readers.load(Ordering::Relaxed)).await?;
     session.close().await;

@@ -46,8 +46,8 @@ pub(crate) struct Cache {
     /// The latest to be used comes first.
     kept: Mutex<VecDeque<(String, Arc<OnceCell<Computed>>)>>,
     hashing: Semaphore,
-    /// The tiers whose ETags have turned out to be no MD5s.
-    opaque: Mutex<HashSet<TierId>>,
+    /// The tiers whose ETags have turned out to be no MD5s, each with whether those are of objects with parts.
+    opaque: Mutex<HashSet<(TierId, bool)>>,
 }
 
 impl Default for Cache {

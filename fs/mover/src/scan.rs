@@ -100,6 +100,10 @@ pub(crate) async fn run(request: Request<'_>, prefix: &str) -> Result<Contents, 
     if let Some(user) = user {
         tier.check_access(user, &key, false).await?;
     }
+    let lacking = || {
+        let reason = format!("{}: the last delivery there lacks it (exclude={MANIFEST} takes it)", tier.url(&key));
+        TierError::Invalid { reason }
+    };
     if !prefix.ends_with('/')
         && let Some(object) = single(tier, &key).await?
         && !marks_directory(tier, &object, user).await?
@@ -108,8 +112,7 @@ pub(crate) async fn run(request: Request<'_>, prefix: &str) -> Result<Contents, 
         scan.check(&object)?;
         scan.need_delivered(&object)?;
         if scan.is_earlier(&object) {
-            let reason = format!("{}: the last delivery there lacks it (exclude={MANIFEST} takes it)", tier.url(&key));
-            return Err(TierError::Invalid { reason });
+            return Err(lacking());
         }
         let file = scan.source_file(object, name::split(prefix).1.to_owned());
         scan.contents.single(&file.path);
@@ -118,12 +121,13 @@ pub(crate) async fn run(request: Request<'_>, prefix: &str) -> Result<Contents, 
     }
     scan.source.clone_from(&key);
     scan.staged.insert(key.clone(), String::new());
-    scan.tree(&Tree { key, path: String::new() }).await?;
+    let is_left_over = scan.exports.has_only_leftovers() && !filter.ignores_deliveries();
+    scan.tree(&Tree { key: key.clone(), path: String::new() }).await?;
     while let Some(tree) = scan.waiting.pop_front() {
         (scan.exports, scan.unfinished) = manifests::above(request, &tree.key).await?;
         scan.tree(&tree).await?;
     }
-    scan.contents.finish()
+    if is_left_over && scan.contents.is_empty() { Err(lacking()) } else { scan.contents.finish() }
 }
 
 /// Returns the single object that `prefix` names, or `None` if it can only be a directory.
@@ -218,19 +222,26 @@ impl Scan<'_> {
     }
 
     async fn entry(&mut self, tree: &Tree, entry: Entry, links: &mut Vec<(String, Link)>) -> Result<(), TierError> {
+        let follows_deliveries = !self.request.filter.ignores_deliveries();
         match entry {
             Entry::Object(object) if is_manifest_name(&object.key) => self.manifests(tree, vec![object]).await?,
             Entry::Object(object) => self.object(tree, object).await?,
-            Entry::Directory { key, mode, mtime } => {
+            Entry::Directory { key, mode, mtime, uid } => {
                 self.exports.supersede(&key, true);
                 self.exports.directories.remove(&key);
                 if let Some(path) = tree.path_of(&key) {
-                    self.directory(&key, path, Directory { is_listed: true, mode: Some(mode), mtime: Some(mtime) });
+                    let is_listed =
+                        !(follows_deliveries && self.exports.is_earlier_name(&format!("{key}/"), uid, mtime));
+                    self.directory(&key, path, Directory { is_listed, mode: Some(mode), mtime: Some(mtime) });
                 }
             }
-            Entry::Symlink { key, target, mtime } => {
+            Entry::Symlink { key, target, mtime, uid } => {
                 self.exports.supersede(&key, false);
-                links.push((key, Link { target, is_recorded: false, resolves_to: None, mtime: Some(mtime) }));
+                if !(follows_deliveries && self.exports.is_earlier_name(&key, uid, mtime)) {
+                    links.push((key, Link { target, is_recorded: false, resolves_to: None, mtime: Some(mtime) }));
+                } else if let Some(path) = tree.path_of(&key).filter(|path| self.selects(path)) {
+                    self.contents.leave_out(LeftOutReason::Earlier, &path);
+                }
             }
             Entry::Special(key) => {
                 self.exports.unseen.remove(&key);
@@ -331,6 +342,7 @@ impl Scan<'_> {
 
     fn check(&self, object: &ObjectMeta) -> Result<(), TierError> {
         let tier = self.request.tier;
+        self.need_whole(object)?;
         if self.request.needs_data { tier.check_readable(object) } else { tier.check_key(&object.key) }
     }
 
@@ -340,6 +352,8 @@ impl Scan<'_> {
         let mode = mode.map(|mode| mode & object.mode_limit());
         let mtime = recorded.map(|(_, mtime)| mtime).or_else(|| metadata::mtime(&object.metadata));
         let (etag, blake3) = (object.source_etag(), self.exports.blake3(&object.key, &object.etag));
+        let in_copy = || self.exports.blake3_in_copy(&object.key, &object.etag, object.size_bytes);
+        let blake3 = blake3.or_else(|| in_copy().filter(|_| !self.request.filter.ignores_deliveries()));
         let blocks = blake3.as_ref().map(|blake3| self.exports.blocks(blake3)).unwrap_or_default();
         let ObjectMeta { key, size_bytes, .. } = object;
         SourceFile { path, key, etag, size_bytes, mode, mtime: mtime.unwrap_or(object.mtime), blake3, blocks }

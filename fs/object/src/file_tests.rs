@@ -394,7 +394,8 @@ async fn links_and_directories_are_written_and_listed() {
         files.clone().set_mtime(key, mtime).await.unwrap();
     }
     let entries: Vec<_> = files.entries("", Some(|name| name == "z")).map(Result::unwrap).collect().await;
-    let directory = |key: &str, mode| Entry::Directory { key: key.into(), mode, mtime };
-    let symlink = Entry::Symlink { key: "d/l\r".into(), target: b"y".to_vec(), mtime };
+    let uid = nix::unistd::geteuid().as_raw();
+    let directory = |key: &str, mode| Entry::Directory { key: key.into(), mode, mtime, uid };
+    let symlink = Entry::Symlink { key: "d/l\r".into(), target: b"y".to_vec(), mtime, uid };
     assert_eq!(entries, [directory("d", 0o750), directory("d/z", 0o700), symlink]);
 }

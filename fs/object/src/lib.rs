@@ -267,6 +267,14 @@ impl Tier {
         }
     }
 
+    /// Returns a text that tells a directory from its copies.
+    pub async fn place(&self, directory: &str) -> Result<String, TierError> {
+        match &self.store {
+            Store::File(tier) => tier.clone().place(directory).await,
+            Store::Remote(tier) => Ok(tier.url(directory)),
+        }
+    }
+
     /// Streams all objects below the directory `prefix` (`""` for the whole tier), lazily and in no particular order.
     ///
     /// An object store yields its keys as they are, including directory markers and keys that [`Self::check_key`]

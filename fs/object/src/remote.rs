@@ -15,6 +15,7 @@ mod journal;
 mod list;
 mod multipart;
 mod page;
+mod parts;
 mod provider;
 mod replace;
 mod settings;
@@ -52,6 +53,8 @@ pub const SINGLE_PUT_BYTES: usize = 8 * 1024 * 1024;
 pub(crate) const TRIAL_NAME: &str = ".forebay-check";
 /// Concurrent requests of one deletion. Not every store has bulk deletion.
 const CONCURRENT_DELETES: usize = 16;
+/// Concurrent requests for the sizes of an object's parts.
+const CONCURRENT_PARTS: usize = 16;
 
 /// A prefix in an object store.
 #[derive(Debug)]
@@ -200,11 +203,36 @@ impl RemoteTier {
         if !crate::same_etag(&now, etag) {
             return Err(TierError::Changed { url: self.url(key), expected: etag.to_owned(), found: now });
         }
-        let checksum = found.extensions.get::<Checksum>().cloned();
+        let mut checksum = found.extensions.get::<Checksum>().cloned();
+        if let Some(of_parts) = checksum.take_if(|it| it.part_count > 0) {
+            let sizes = self.part_sizes(path, of_parts.part_count).await.map_err(|fault| self.explain(key, fault))?;
+            checksum = of_parts.with_parts(sizes, found.meta.size);
+        }
         if size_bytes.is_none() {
             return Ok((Bytes::new(), checksum));
         }
         Ok((found.bytes().await.map_err(|error| self.explain(key, error.into()))?, checksum))
+    }
+
+    /// Returns the sizes of an object's `count` parts, or none if the store does not report them.
+    async fn part_sizes(&self, path: &Path, count: u16) -> Result<Vec<u64>, Fault> {
+        let ask = |number: u16| {
+            let size = self.request(Retry::Brief, move |backend| async move {
+                let Some(parts) = &backend.parts else { return Ok(None) };
+                parts.size_bytes(path, number, count).await
+            });
+            size.boxed()
+        };
+        let (mut replies, mut sizes) =
+            (stream::iter(1..=count).map(ask).buffered(CONCURRENT_PARTS).boxed(), Vec::new());
+        while let Some(reply) = replies.next().await {
+            match reply {
+                Ok(Some(size_bytes)) => sizes.push(size_bytes),
+                Err(fault) if fault.is_transient() => return Err(fault),
+                _ => return Ok(Vec::new()),
+            }
+        }
+        Ok(sizes)
     }
 
     pub(crate) async fn copy(&self, from: &str, key: &str) -> Result<ObjectMeta, TierError> {

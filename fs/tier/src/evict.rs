@@ -1,4 +1,4 @@
-//! Plans evictions: which hot data to free, and whether it already has a cold copy.
+//! Plans evictions: which hot data to free, and in which objects.
 //!
 //! Stripes and inline data are hot; holes have nothing to evict. A part ends where its extent exchange or its object would
 //! become too large, or at a gap next to a large extent. Consecutive parts share an object, which has only their data.
@@ -9,9 +9,8 @@ pub mod blocks;
 pub mod key;
 pub mod policy;
 
-use forebay_types::{Attr, ByteRange, Extent, Location, ObjectRef, limits};
+use forebay_types::{ByteRange, Extent, Location, ObjectRef, limits};
 
-use crate::origin::Origin;
 use crate::pieces::{SMALL_BYTES, pieces};
 
 /// Maximum size of an object that eviction writes.
@@ -116,28 +115,6 @@ fn is_hot(extent: &Extent) -> bool {
 fn cut(extent: &Extent) -> impl Iterator<Item = Extent> {
     (0..extent.range.len.div_ceil(OBJECT_MAX_BYTES))
         .filter_map(move |n| extent.clip(ByteRange::new(extent.range.offset + n * OBJECT_MAX_BYTES, OBJECT_MAX_BYTES)))
-}
-
-/// Whether a file's hot data already has a cold copy.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Copy {
-    /// The file equals the object that it was imported from.
-    Known,
-    /// The file may still equal that object; the caller must compare the data.
-    Likely,
-    /// There is no cold copy.
-    None,
-}
-
-/// Decides from a file's origin record whether it has a cold copy. The record describes the object as it was, so the
-/// caller must check that the object is unchanged.
-#[must_use]
-pub fn copy(attr: &Attr, origin: Option<&Origin>) -> Copy {
-    match origin {
-        Some(origin) if origin.holds_for(attr) => Copy::Known,
-        Some(origin) if origin.size == attr.size => Copy::Likely,
-        _ => Copy::None,
-    }
 }
 
 /// Returns the number of hot bytes in `extents`.

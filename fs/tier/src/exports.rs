@@ -2,7 +2,8 @@
 //! directories, and which objects are manifests and markers and not data.
 //!
 //! A manifest can be written by any user with access to its directory. It only adds names to that directory, and it
-//! describes a file only as long as the object has the recorded ETag.
+//! describes a file only as long as the object has the recorded ETag. In a copy of a delivery, where all ETags differ,
+//! the recorded size stands in for that.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -92,8 +93,8 @@ pub fn owner(etag: &str) -> Option<u32> {
 #[derive(Debug, Default)]
 pub struct Exports {
     files: BTreeMap<FileId, Option<(u16, Timestamp)>>,
-    /// The hash of each file, and the owner that the file must have for it to apply.
-    hashes: BTreeMap<FileId, (Option<u32>, blake3::Hash)>,
+    /// By [`contents_id`].
+    contents: BTreeMap<FileId, Contents>,
     /// The hashes of the blocks of large files, by the hash of the whole.
     blocks: HashMap<String, String>,
     /// The directory and size of each marker that a manifest implies.
@@ -103,6 +104,8 @@ pub struct Exports {
     /// The files that manifests above the source in a directory tier list: the hashes of the manifest's directory
     /// and of the key, and the manifest's owner.
     listed_above: HashSet<(u64, u64, u32)>,
+    /// The hash of the key of each symlink and directory of a delivery, and the owner that it must have.
+    names: HashSet<(u64, Option<u32>)>,
     /// The keys of the listed files that the listing has not [shown](Self::supersede) yet.
     pub unseen: BTreeSet<String>,
     /// The symlinks that exist only in manifests.
@@ -111,21 +114,52 @@ pub struct Exports {
     pub directories: BTreeMap<String, Directory>,
 }
 
-/// An object that an earlier delivery has left.
+/// What a manifest records of a file's data.
+#[derive(Clone, Copy, Debug)]
+struct Contents {
+    blake3: blake3::Hash,
+    size_bytes: u64,
+    is_earlier: bool,
+    scope: Scope,
+}
+
+/// An object, symlink or directory that an earlier delivery has left.
 #[derive(Debug)]
 struct Leftover {
     id: FileId,
     mtime: Timestamp,
+    size_bytes: u64,
     /// When its manifest was written.
     listed_at: Timestamp,
     /// The hash of its manifest's directory.
     directory: u64,
-    /// The owner that the object must have for this to apply.
+    scope: Scope,
+}
+
+impl Leftover {
+    /// Whether an entry with this size and time is the leftover, and was not put there afterwards.
+    fn is(&self, size_bytes: u64, mtime: Timestamp) -> bool {
+        mtime == self.mtime || mtime <= self.listed_at || (self.scope.is_copy && size_bytes == self.size_bytes)
+    }
+}
+
+/// Which objects the entries of a manifest describe.
+#[derive(Clone, Copy, Debug, Default)]
+struct Scope {
+    /// The owner that an object must have for the entry to apply.
     owner: Option<u32>,
+    /// Whether the manifest is in a copy of the directory that it was written to.
+    is_copy: bool,
+}
+
+impl Scope {
+    fn applies_to(self, owner: Option<u32>) -> bool {
+        self.owner.is_none() || self.owner == owner
+    }
 }
 
 /// A manifest that is being read.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Loading {
     key: String,
     source: String,
@@ -133,90 +167,68 @@ pub struct Loading {
     totals: (u64, u64),
     files: Vec<(FileId, (u16, Timestamp))>,
     keys: Vec<String>,
-    hashes: Vec<(FileId, blake3::Hash)>,
+    contents: Vec<(FileId, Contents)>,
     blocks: Vec<(String, String)>,
     links: Vec<SymlinkEntry>,
     empty: Vec<(String, u16)>,
     attributes: Vec<Attributes>,
-    earlier: Vec<(FileId, Timestamp)>,
+    earlier: Vec<(FileId, Timestamp, u64)>,
     /// Whether an entry of `unfinished` is in the source.
     is_source_unfinished: bool,
     /// When the manifest was written.
     pub written_at: Timestamp,
+    /// The [`Manifest::place`] of the directory that it is in.
+    pub place: String,
 }
 
 impl Loading {
     /// Begins to read the manifest `key`, for what it says about the key `source` and everything below it.
     #[must_use]
     pub fn new(key: &str, source: &str) -> Self {
-        let (reader, totals, files, hashes, links, empty, attributes, earlier) = Default::default();
-        let (key, source) = (key.to_owned(), name::trim(source).to_owned());
-        let (blocks, keys, is_source_unfinished, written_at) = Default::default();
-        Self {
-            key,
-            source,
-            blocks,
-            keys,
-            reader,
-            totals,
-            files,
-            hashes,
-            links,
-            empty,
-            attributes,
-            earlier,
-            is_source_unfinished,
-            written_at,
-        }
+        Self { key: key.to_owned(), source: name::trim(source).to_owned(), ..Self::default() }
     }
 
     /// Reads the next piece. Returns false if the text is not a manifest, so that the rest need not be fetched.
     pub fn feed(&mut self, piece: &[u8]) -> bool {
-        let Self {
-            key,
-            source,
-            blocks,
-            keys,
-            reader,
-            totals,
-            files,
-            hashes,
-            links,
-            empty,
-            attributes,
-            earlier,
-            is_source_unfinished,
-            ..
-        } = self;
-        let key_of = |path: &str| Some(name::join(name::split(key).0, path)).filter(|key| name::within(source, key));
-        let hash_of = |file: &FileEntry| {
-            Some((contents_id(&key_of(&file.path)?, &file.etag), blake3::Hash::from_hex(&file.blake3).ok()?))
+        let (directory, source) = (name::split(&self.key).0, &self.source);
+        let key_of = |path: &str| Some(name::join(directory, path)).filter(|key| name::within(source, key));
+        let contents_of = |key: &str, file: &FileEntry, is_earlier| {
+            let blake3 = blake3::Hash::from_hex(&file.blake3).ok()?;
+            let contents = Contents { blake3, size_bytes: file.size, is_earlier, scope: Scope::default() };
+            Some((contents_id(key, &file.etag), contents))
         };
-        reader.feed(piece, |record| match record {
+        self.reader.feed(piece, |record| match record {
             Record::File(file) => {
-                *totals = (totals.0 + 1, totals.1.saturating_add(file.size));
-                let known = key_of(&file.path).filter(|_| is_valid(file.mtime));
-                files.extend(known.map(|key| (file_id(&key, &file.etag), (file.mode, file.mtime))));
-                // A scan does not pass a manifest on like other objects.
-                keys.extend(key_of(&file.path).filter(|key| !is_manifest_name(key)));
-                hashes.extend(hash_of(&file));
-                if (1..=TEXT_MAX_BYTES).contains(&file.blocks.len()) && key_of(&file.path).is_some() {
-                    blocks.push((file.blake3, file.blocks));
+                self.totals = (self.totals.0 + 1, self.totals.1.saturating_add(file.size));
+                let Some(key) = key_of(&file.path) else { return };
+                self.files.extend(is_valid(file.mtime).then(|| (file_id(&key, &file.etag), (file.mode, file.mtime))));
+                self.contents.extend(contents_of(&key, &file, false));
+                if (1..=TEXT_MAX_BYTES).contains(&file.blocks.len()) {
+                    self.blocks.push((file.blake3, file.blocks));
                 }
+                // A scan does not pass a manifest on like other objects.
+                self.keys.extend(Some(key).filter(|key| !is_manifest_name(key)));
             }
-            Record::Directory(directory) => empty.extend(key_of(&directory.path).map(|key| (key, directory.mode))),
+            Record::Directory(entry) => self.empty.extend(key_of(&entry.path).map(|key| (key, entry.mode))),
             Record::Earlier(file) => {
-                earlier.extend(key_of(&file.path).map(|key| (file_id(&key, &file.etag), file.mtime)));
-                hashes.extend(hash_of(&file));
+                let Some(key) = key_of(&file.path) else { return };
+                self.earlier.push((file_id(&key, &file.etag), file.mtime, file.size));
+                self.contents.extend(contents_of(&key, &file, true));
             }
-            Record::Unfinished(path) => *is_source_unfinished |= key_of(name::trim(&path)).is_some(),
-            Record::Symlink(link) => links.push(link),
+            Record::Unfinished(path) => self.is_source_unfinished |= key_of(name::trim(&path)).is_some(),
+            Record::Symlink(link) => self.links.push(link),
             Record::Attributes(entry) => {
                 let known = key_of(&entry.path).filter(|_| is_valid(entry.mtime));
-                attributes.extend(known.map(|path| Attributes { path, ..entry }));
+                self.attributes.extend(known.map(|path| Attributes { path, ..entry }));
             }
         });
-        !reader.is_invalid()
+        !self.reader.is_invalid()
+    }
+
+    /// Whether the text is what is left of a manifest, so that nothing can be said about its delivery.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.reader.begins_like_manifest() && serde_json::from_slice::<Author>(self.reader.header()).is_err()
     }
 
     /// The label of the delivery, if it has begun to write to the source and has not finished.
@@ -238,24 +250,28 @@ fn is_valid(time: Timestamp) -> bool {
 }
 
 impl Exports {
-    fn add_earlier(&mut self, loaded: &Loading, owner: Option<u32>) {
+    /// Adds what a manifest says about the entries that exist, for those with this `owner` or else for all.
+    fn add_records(&mut self, loaded: &mut Loading, manifest: &Manifest, owner: Option<u32>) {
+        let scope = Scope { owner, is_copy: !manifest.place.is_empty() && manifest.place != loaded.place };
         let (listed_at, directory) = (loaded.written_at, hash(name::split(&loaded.key).0));
-        let leftover = |&(id, mtime): &(FileId, Timestamp)| (id.0, Leftover { id, mtime, listed_at, directory, owner });
-        self.earlier.extend(loaded.earlier.iter().map(leftover));
+        for &(id, mtime, size_bytes) in &loaded.earlier {
+            self.earlier.insert(id.0, Leftover { id, mtime, size_bytes, listed_at, directory, scope });
+        }
+        self.names.extend(loaded.attributes.iter().map(|entry| (hash(entry.path.as_str()), owner)));
+        self.contents.extend(loaded.contents.drain(..).map(|(id, contents)| (id, Contents { scope, ..contents })));
+        self.blocks.extend(loaded.blocks.drain(..));
     }
 
     /// Adds a manifest that has been read to its end. Returns false if no export wrote it, so that it is data.
-    pub fn add(&mut self, loaded: Loading, is_directory_tier: bool) -> bool {
+    pub fn add(&mut self, mut loaded: Loading, is_directory_tier: bool) -> bool {
         let Some(manifest) = Manifest::decode(loaded.reader.header()) else {
             // The claim of an export in progress, or the manifest of a later release.
             return serde_json::from_slice::<Author>(loaded.reader.header()).is_ok();
         };
+        self.add_records(&mut loaded, &manifest, None);
         let (directory, own_name) = name::split(&loaded.key);
         let (files, bytes) = loaded.totals;
-        self.add_earlier(&loaded, None);
         self.unseen.extend(loaded.keys);
-        self.hashes.extend(loaded.hashes.into_iter().map(|(id, hash)| (id, (None, hash))));
-        self.blocks.extend(loaded.blocks);
         let named = (own_name != MANIFEST).then(|| own_name.to_owned());
         let marker = Marker { files, bytes, manifest: named, ..manifest.marker() };
         self.markers.insert((hash(directory), marker.encode().len() as u64));
@@ -290,26 +306,46 @@ impl Exports {
 
     /// Adds only the hashes and the leftovers of a manifest in a directory tier, for the files that have the same owner. `etag` is the
     /// manifest's own.
-    pub fn add_owned_hashes(&mut self, loaded: Loading, etag: &str) {
-        if Manifest::decode(loaded.reader.header()).is_some()
-            && let Some(owner) = owner(etag)
-        {
-            self.add_earlier(&loaded, Some(owner));
+    pub fn add_owned_hashes(&mut self, mut loaded: Loading, etag: &str) {
+        if let Some((manifest, owner)) = Manifest::decode(loaded.reader.header()).zip(owner(etag)) {
+            self.add_records(&mut loaded, &manifest, Some(owner));
             let directory = hash(name::split(&loaded.key).0);
             self.listed_above.extend(loaded.files.iter().map(|(id, _)| (directory, id.0, owner)));
-            self.hashes.extend(loaded.hashes.into_iter().map(|(id, hash)| (id, (Some(owner), hash))));
-            self.blocks.extend(loaded.blocks);
         }
     }
 
     /// Returns the recorded BLAKE3 of this version of an object, in hexadecimal.
     #[must_use]
     pub fn blake3(&self, key: &str, etag: &str) -> Option<String> {
-        if self.hashes.is_empty() {
+        if self.contents.is_empty() {
             return None;
         }
-        let (needed, hash) = self.hashes.get(&contents_id(key, etag))?;
-        (needed.is_none() || *needed == owner(etag)).then(|| hash.to_hex().to_string())
+        let contents = self.contents.get(&contents_id(key, etag))?;
+        contents.scope.applies_to(owner(etag)).then(|| contents.blake3.to_hex().to_string())
+    }
+
+    /// The records of all versions of an object that has this ETag now.
+    fn versions(&self, key: &str, etag: &str) -> Vec<&Contents> {
+        let key = hash(key);
+        let all = self.contents.range((key, 0)..=(key, u64::MAX)).map(|(_, contents)| contents);
+        all.filter(|contents| contents.scope.applies_to(owner(etag))).collect()
+    }
+
+    /// [`Self::blake3`] for an object of a delivery that was copied as a whole, unless its manifests disagree.
+    #[must_use]
+    pub fn blake3_in_copy(&self, key: &str, etag: &str, size_bytes: u64) -> Option<String> {
+        let mut versions = self.versions(key, etag);
+        versions.retain(|it| it.size_bytes == size_bytes && !it.is_earlier);
+        let blake3 = versions.first()?.blake3;
+        versions.iter().all(|it| it.scope.is_copy && it.blake3 == blake3).then(|| blake3.to_hex().to_string())
+    }
+
+    /// Returns the size that a delivered file had, if it is now shorter than any delivery has written it.
+    #[must_use]
+    pub fn size_before_cut(&self, key: &str, etag: &str, size_bytes: u64) -> Option<u64> {
+        let versions = self.versions(key, etag);
+        let listed = versions.iter().find(|it| !it.is_earlier)?;
+        versions.iter().all(|it| it.size_bytes > size_bytes).then_some(listed.size_bytes)
     }
 
     /// Returns the [`FileEntry::blocks`] of a file with this [hash](Self::blake3). Empty if none are recorded.
@@ -325,16 +361,33 @@ impl Exports {
         self.files.range((key, 0)..=(key, u64::MAX)).next().is_some()
     }
 
+    /// The record of `key` as a leftover, unless another output to the same destination has that key now.
+    fn leftover(&self, key: &str, owner: Option<u32>) -> Option<&Leftover> {
+        self.earlier.get(&hash(key)).filter(|old| {
+            old.scope.applies_to(owner)
+                && !self.lists(key)
+                && owner.is_none_or(|uid| !self.listed_above.contains(&(old.directory, old.id.0, uid)))
+        })
+    }
+
     /// Whether only an earlier delivery than the last had this object. One that was put there afterwards is not meant.
     #[must_use]
-    pub fn is_earlier(&self, key: &str, etag: &str, mtime: Timestamp) -> bool {
-        self.earlier.get(&hash(key)).is_some_and(|old| {
-            (old.id == file_id(key, etag) || mtime == old.mtime || mtime <= old.listed_at)
-                && (old.owner.is_none() || old.owner == owner(etag))
-                && !self.lists(key)
-                // Another output to the same destination has it now.
-                && owner(etag).is_none_or(|uid| !self.listed_above.contains(&(old.directory, old.id.0, uid)))
-        })
+    pub fn is_earlier(&self, key: &str, etag: &str, size_bytes: u64, mtime: Timestamp) -> bool {
+        self.leftover(key, owner(etag)).is_some_and(|old| old.id == file_id(key, etag) || old.is(size_bytes, mtime))
+    }
+
+    /// [`Self::is_earlier`] for a symlink of a directory tier, or for a directory, whose key ends in `/`.
+    #[must_use]
+    pub fn is_earlier_name(&self, key: &str, uid: u32, mtime: Timestamp) -> bool {
+        // A directory's time changes with its entries.
+        self.leftover(key, Some(uid)).is_some_and(|old| key.ends_with('/') || old.is(0, mtime))
+            && [None, Some(uid)].iter().all(|owner| !self.names.contains(&(hash(name::trim(key)), *owner)))
+    }
+
+    /// Whether earlier deliveries have left something in the source, and the last ones have nothing there.
+    #[must_use]
+    pub fn has_only_leftovers(&self) -> bool {
+        !self.earlier.is_empty() && self.files.is_empty() && self.listed_above.is_empty() && self.names.is_empty()
     }
 
     /// Returns the recorded mode and modification time of this version of an object.

@@ -109,6 +109,20 @@ fn a_leftover_is_told_from_an_object_that_was_put_there_later() {
     let (mut exports, mut loading) = (Exports::default(), Loading::new("env/_forebay_manifest.json", "env"));
     loading.written_at = at(20);
     assert!(loading.feed(&manifest.encode()) && exports.add(loading, false));
-    let is_earlier = |etag, secs| exports.is_earlier("env/bin/t\"}]", etag, at(secs));
+    let is_earlier = |etag, secs| exports.is_earlier("env/bin/t\"}]", etag, 3, at(secs));
     assert!(is_earlier("e", 30) && is_earlier("copy", 20) && !is_earlier("new", 30));
+}
+
+#[test]
+fn the_rest_of_a_manifest_is_told_from_other_text() {
+    let is_damaged = |text: &[u8]| {
+        let mut loading = Loading::new(MANIFEST, "");
+        loading.feed(text);
+        loading.is_damaged()
+    };
+    assert!((0..RELEASED.len()).all(|len| is_damaged(&RELEASED.as_bytes()[..len])));
+    assert!(is_damaged(&[0; 500]) && is_damaged(RELEASED.replace("\"size\"", "\"sizf\"").as_bytes()));
+    for text in [RELEASED, "old\n", "[1]", r#"{"version": 2, "label": "c/7"}"#, r#"{"label": "c/7"}"#] {
+        assert!(!is_damaged(text.as_bytes()), "{text}");
+    }
 }

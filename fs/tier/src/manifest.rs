@@ -32,6 +32,9 @@ pub struct Manifest {
     /// Distinguishes exports with the same label; empty in manifests of release 0.1.0.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
+    /// Tells the directory that the files were written to from a copy of it. Empty in manifests of earlier releases.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub place: String,
     /// Regular files, each stored as an object.
     pub files: Vec<FileEntry>,
     /// Empty directories, which no object represents.
@@ -47,7 +50,8 @@ pub struct Manifest {
     /// Whether the destination is a directory tier that holds the symlinks, directories, modes and times itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub native: bool,
-    /// Files that earlier deliveries to this place had, and this one lacks. Their objects are still there.
+    /// Files that earlier deliveries to this place had, and this one lacks. Their objects are still there. So are the
+    /// [names](Self::native_names) of a directory tier.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<FileEntry>,
     /// Set from a delivery's first write to its last, so the place may lack files or mix two deliveries. It has the files
@@ -193,12 +197,33 @@ impl Author {
 
 impl Manifest {
     /// Whether this export, run in overwrite mode, makes the manifest `old` obsolete: it has replaced one of the files
-    /// in `old`, or `old` is finished and lists none.
+    /// in `old`, or has no files and counts those of `old` as left over, or `old` is finished and lists none.
     #[must_use]
     pub fn outdates(&self, old: &Self) -> bool {
-        let paths: HashSet<&str> = self.files.iter().map(|file| file.path.as_str()).collect();
+        let (own, old_earlier) =
+            if self.files.is_empty() { (&self.earlier, &old.earlier[..]) } else { (&self.files, &[][..]) };
+        let paths: HashSet<&str> = own.iter().map(|file| file.path.as_str()).collect();
         (old.files.is_empty() && old.unfinished.is_none())
-            || old.files.iter().any(|file| paths.contains(file.path.as_str()))
+            || old.files.iter().chain(old_earlier).any(|file| paths.contains(file.path.as_str()))
+    }
+
+    /// The symlinks and, with a final `/`, the directories that the delivery has created in a directory tier.
+    #[must_use]
+    pub fn native_names(&self) -> Vec<FileEntry> {
+        let links: HashSet<&String> = self.symlinks.iter().map(|link| &link.path).collect();
+        let entry = |Attributes { path, mode, mtime }: &Attributes| {
+            let path = if links.contains(path) { path.clone() } else { format!("{path}/") };
+            FileEntry { path, mode: *mode, mtime: *mtime, ..FileEntry::default() }
+        };
+        self.attributes.iter().filter(|_| self.native).map(entry).collect()
+    }
+
+    /// Counts all of the delivery as left over.
+    pub fn retire(&mut self) {
+        let names = self.native_names();
+        self.earlier.extend(names);
+        self.earlier.append(&mut self.files);
+        (self.symlinks, self.directories, self.attributes) = Default::default();
     }
 
     /// Creates an empty manifest.

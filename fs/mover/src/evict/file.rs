@@ -1,13 +1,13 @@
 //! Evicts one file: points its extents back at its source object, or uploads its parts to objects of their own.
 //!
 //! A byte comparison establishes that data still equals the source, whose ETag does not show damage. A sealed file is
-//! only a cache of its source, so its version is enough. The file keeps the source's hashes, so that a read notices any
-//! later change of it.
+//! only a cache of its source, and jobs must not wait for a download to get space, so its version is enough. The file
+//! keeps the source's hashes, so that a read notices any later change of it.
 
 use bytes::Bytes;
 use forebay_client::Filesystem;
 use forebay_object::Tier;
-use forebay_tier::evict::{Copy, Part, copy, hot_bytes, key, objects, plan};
+use forebay_tier::evict::{Part, hot_bytes, key, objects, plan};
 use forebay_tier::expected::Expected;
 use forebay_tier::origin::Origin;
 use forebay_types::Attr;
@@ -36,7 +36,9 @@ struct Eviction<'a, 'w> {
     subject: Subject<'a>,
     fs: Filesystem,
     /// The file's source object, if that object is unchanged.
-    origin: Option<(Origin, Tier, Copy)>,
+    origin: Option<&'a (Origin, Tier)>,
+    /// Whether the file is sealed, and known to have equalled that object.
+    is_cache: bool,
     /// The hashes of that object.
     expected: Option<&'a Expected>,
     known: &'a OriginTracker,
@@ -63,11 +65,10 @@ async fn attempt(evictor: &Evictor<'_>, item: &Item<'_>) -> Result<(), TierError
         let window = window(range, at);
         let (attr, extents) = subject.look(window).await?;
         counted.set(at - range.offset + (window.len - hot_bytes(&extents).min(window.len)));
-        let origin = origin.as_ref().map(|(origin, tier)| {
-            let copy = if known.is_at(&attr) { Copy::Known } else { copy(&attr, Some(origin)) };
-            (origin.clone(), tier.clone(), if copy == Copy::Known && !attr.sealed { Copy::Likely } else { copy })
-        });
-        let eviction = Eviction { evictor, subject, fs: fs.clone(), origin, expected, known: &known, counted };
+        let origin = origin.as_ref().filter(|(origin, _)| known.is_at(&attr) || origin.size == attr.size);
+        let is_cache = attr.sealed && (known.is_at(&attr) || origin.is_some_and(|(origin, _)| origin.holds_for(&attr)));
+        let eviction =
+            Eviction { evictor, subject, fs: fs.clone(), origin, is_cache, expected, known: &known, counted };
         if !each_part(&objects(plan(&extents)), |parts| Box::pin(eviction.parts(parts))).await?.is_empty() {
             looks += 1;
             if looks >= MAX_ATTEMPTS {
@@ -158,11 +159,8 @@ impl Eviction<'_, '_> {
 
     /// Returns the file's source, if it has the part's data.
     async fn equal_source(&self, part: &Part) -> Result<Option<&Origin>, TierError> {
-        Ok(match &self.origin {
-            Some((origin, _, Copy::Known)) => Some(origin),
-            Some((origin, tier, Copy::Likely)) => self.equals(part, origin, tier).await?.then_some(origin),
-            _ => None,
-        })
+        let Some((origin, tier)) = self.origin else { return Ok(None) };
+        Ok((self.is_cache || self.equals(part, origin, tier).await?).then_some(origin))
     }
 
     /// Whether a part's hot data equals the origin's.

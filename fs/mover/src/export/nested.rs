@@ -102,7 +102,7 @@ impl Export<'_> {
             if manifest.files.len() < listed && !keys.contains(&place.keys.beside(&name)) {
                 // A directory replaces the deliveries inside it. One above it keeps its other files.
                 if is_directory && forebay_tier::name::within(&to.keys.beside(""), &place.keys.beside("")) {
-                    manifest.earlier.append(&mut manifest.files);
+                    manifest.retire();
                 }
                 let outdate = async {
                     place.withdraw_marker(&name).await?;

@@ -8,8 +8,9 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 
-use forebay_tier::exports::is_manifest_name;
+use forebay_tier::exports::{MANIFEST_START, is_manifest_name};
 use forebay_tier::manifest::{FileEntry, Manifest};
+use forebay_tier::name;
 use forebay_types::{Attr, FileKind};
 use forebay_wire::tier::{Conflict, TierError};
 
@@ -56,7 +57,16 @@ impl Export<'_> {
         let is_void = |old: &Manifest| {
             old.files.is_empty() && (old.unfinished.is_none() || old.id.is_empty() || self.to.id.is_empty())
         };
-        found.retain(|(_, old, _)| old.id == self.to.id || meets(old) || (is_gradual && is_void(old)));
+        // A directory without files meets nothing, and still is the place's new contents, unless outputs share that.
+        let is_empty = overwrites && survey.largest_bytes.is_none() && !found.is_empty() && {
+            let directory = self.keys.beside("");
+            let keys = self.work.retry(|| self.tier.keys_beginning(name::trim(&directory), MANIFEST_START)).await;
+            keys.is_ok_and(|keys| keys.iter().filter(|key| is_manifest_name(key)).count() == 1)
+        };
+        let is_emptied = |old: &Manifest| is_empty && old.unfinished.is_none() && !are_siblings(&old.id, &self.to.id);
+        found.retain(|(_, old, _)| {
+            old.id == self.to.id || meets(old) || (is_gradual && (is_void(old) || is_emptied(old)))
+        });
         if found.is_empty() && !is_copy {
             return self.announce_first(source, to, None, is_gradual.then_some(survey)).await;
         }
@@ -165,9 +175,20 @@ impl Export<'_> {
     }
 }
 
+/// Whether two outputs are of jobs that were submitted together, as the tasks of an array are. Those share their
+/// destination. The stager's ids begin with `CLUSTER/JOB@TIME`.
+fn are_siblings(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|id| id.split(' ').next()?.split('@').nth(1));
+    one.is_some() && one == other
+}
+
 /// Adds to a new manifest what is left from `before`. A single file joins those results, and a directory replaces them.
 pub(super) fn carry_over(new: &mut Manifest, mut before: Manifest, kind: FileKind) {
-    let written: HashSet<&str> = new.files.iter().map(|file| file.path.as_str()).collect();
+    if kind == FileKind::Directory {
+        before.retire();
+    }
+    let names = new.native_names();
+    let written: HashSet<&str> = new.files.iter().chain(&names).map(|file| file.path.as_str()).collect();
     before.files.retain(|file| !written.contains(file.path.as_str()));
     before.earlier.retain(|file| !written.contains(file.path.as_str()));
     before.unfinished.iter_mut().for_each(|paths| paths.retain(|path| !written.contains(path.as_str())));
@@ -175,12 +196,14 @@ pub(super) fn carry_over(new: &mut Manifest, mut before: Manifest, kind: FileKin
     new.earlier = before.earlier;
     if kind == FileKind::Directory {
         // An interrupted delivery may have written these, and has not recorded how.
-        let known: HashSet<&String> = new.earlier.iter().chain(&before.files).map(|file| &file.path).collect();
+        let known: HashSet<&String> = new.earlier.iter().map(|file| &file.path).collect();
         let begun =
             before.unfinished.into_iter().flatten().filter(|path| !path.ends_with('/') && !known.contains(path));
         let unknown = Vec::from_iter(begun.map(|path| FileEntry { path, ..FileEntry::default() }));
-        new.earlier.extend(unknown);
-        return new.earlier.append(&mut before.files);
+        return new.earlier.extend(unknown);
+    }
+    if !before.files.is_empty() {
+        new.place = before.place;
     }
     new.files.append(&mut before.files);
     new.open.append(&mut before.open);

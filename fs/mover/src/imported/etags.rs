@@ -2,6 +2,7 @@
 //!
 //! The object itself cannot show which it is, so others are compared with their ETags: the tier's identity, or in a
 //! tier without one, the object's neighbours. Without evidence against the store, the object counts as damaged.
+//! A store may compute the ETags of objects with parts in its own way, so for those, such neighbours count first.
 
 use forebay_object::{ObjectMeta, Tier};
 use forebay_tier::evict::key;
@@ -23,32 +24,45 @@ const NEIGHBOURS_MIN: usize = 2;
 
 /// Whether the ETags in the tier of `object`, which differs from its own, are no MD5s.
 pub(super) async fn are_opaque(stores: &Stores, object: &ObjectRef) -> Result<bool, TierError> {
-    if lock(&stores.hashes.opaque).contains(&object.tier) {
+    let kind = (object.tier, has_parts(&object.etag));
+    if lock(&stores.hashes.opaque).contains(&kind) {
         return Ok(true);
     }
     let (site, tier) = (stores.tier(site_tier(object.tier)).await?, stores.tier(object.tier).await?);
     let identity = key::identity(&stores.place_of(object.tier).await?.1, site_tier(object.tier));
-    let mut has_md5s = match unless_lost(site.head(&identity).await)? {
-        Some(identity) => has_md5(&site, &identity).await?,
-        None => None,
-    };
-    for directory in [name::split(&object.key).0, ""] {
-        if has_md5s.is_none() {
-            has_md5s = neighbours_have_md5s(&tier, directory, &object.key).await?;
-        }
+    let mut has_md5s = if kind.1 { neighbours_have_md5s(&tier, &object.key, true).await? } else { None };
+    if has_md5s.is_none()
+        && let Some(identity) = unless_lost(site.head(&identity).await)?
+    {
+        has_md5s = has_md5(&site, &identity).await?;
+    }
+    if has_md5s.is_none() {
+        has_md5s = neighbours_have_md5s(&tier, &object.key, false).await?;
     }
     let is_opaque = has_md5s == Some(false);
-    if is_opaque && lock(&stores.hashes.opaque).insert(object.tier) {
+    if is_opaque && lock(&stores.hashes.opaque).insert(kind) {
         tracing::info!(tier = %tier.url(""), "the store's ETags are no MD5s, so reads are not compared with them");
     }
     Ok(is_opaque)
 }
 
-/// [`has_md5`] for the objects in a directory, except `own`.
-async fn neighbours_have_md5s(tier: &Tier, directory: &str, own: &str) -> Result<Option<bool>, TierError> {
+fn has_parts(etag: &str) -> bool {
+    etag.contains('-')
+}
+
+/// [`has_md5`] for the objects beside `own`, or else for any in the tier, with or without parts.
+async fn neighbours_have_md5s(tier: &Tier, own: &str, with_parts: bool) -> Result<Option<bool>, TierError> {
+    match have_md5s(tier, name::split(own).0, own, with_parts).await? {
+        None => have_md5s(tier, "", own, with_parts).await,
+        found => Ok(found),
+    }
+}
+
+async fn have_md5s(tier: &Tier, directory: &str, own: &str, with_parts: bool) -> Result<Option<bool>, TierError> {
     let listed: Result<Vec<ObjectMeta>, TierError> = tier.list(directory, None).take(LISTED).try_collect().await;
     let mut others = unless_lost(listed)?.unwrap_or_default();
-    others.retain(|it| it.key != own && it.size_bytes > 0 && !it.archived && it.etag.trim_matches('"').len() == 32);
+    let is_alike = |etag: &str| has_parts(etag) == with_parts && etag.find('-').unwrap_or(etag.len()) == 32;
+    others.retain(|it| it.key != own && it.size_bytes > 0 && !it.archived && is_alike(it.etag.trim_matches('"')));
     others.sort_by_key(|it| it.size_bytes);
     others.truncate(NEIGHBOURS_MAX);
     let mut differing = 0;

@@ -116,6 +116,11 @@ impl Contents {
         }
     }
 
+    /// Whether there is no file and no symlink, not even a refused one.
+    pub(super) fn is_empty(&self) -> bool {
+        self.files == 0 && self.links.is_empty() && self.refusal.is_none()
+    }
+
     /// Fails if an entry was refused. The error has the patterns that leave it out.
     pub(super) fn finish(mut self) -> Result<Self, TierError> {
         let Some(mut error) = self.refusal.take() else { return Ok(self) };

@@ -14,6 +14,7 @@ use super::{Request, Scan, Tree};
 const PIECE_BYTES: u64 = 4 << 20;
 /// Manifests that are read concurrently. Each task of a job array may have left one.
 const CONCURRENCY: usize = 16;
+const AS_THEY_ARE: &str = "exclude=_forebay_manifest.json takes the files as they are";
 
 /// Reads the manifests of the exports that the key `source` may be a part of.
 /// Also returns the errors for the objects of each owner who has an unfinished delivery there.
@@ -102,7 +103,7 @@ async fn manifests_in(tier: &Tier, directory: &str) -> Result<Vec<ObjectMeta>, T
 
 async fn read(tier: &Tier, manifest: &ObjectMeta, source: &str) -> Result<Loading, TierError> {
     let (mut loading, mut at) = (Loading::new(&manifest.key, source), 0);
-    loading.written_at = manifest.mtime;
+    (loading.written_at, loading.place) = (manifest.mtime, tier.place(name::split(&manifest.key).0).await?);
     while at < manifest.size_bytes {
         let range = ByteRange::new(at, PIECE_BYTES.min(manifest.size_bytes - at));
         if !loading.feed(&tier.get_range(&manifest.key, &manifest.etag, range).await.map_err(replaced)?) {
@@ -123,13 +124,19 @@ fn replaced(error: TierError) -> TierError {
     }
 }
 
-/// Fails if a manifest says that the source may lack files, or mix two deliveries.
+/// Fails if a manifest is damaged, or says that the source may lack files, or mix two deliveries.
 fn need_finished(tier: &Tier, manifest: &ObjectMeta, loaded: &Loading) -> Result<(), TierError> {
+    if loaded.is_damaged() {
+        let url = tier.url(&manifest.key);
+        let reason = format!(
+            "{url} is cut short or damaged, so its delivery cannot be checked (restore or delete it; {AS_THEY_ARE})"
+        );
+        return Err(TierError::Invalid { reason });
+    }
     let Some(label) = loaded.unfinished() else { return Ok(()) };
     let url = tier.url(name::split(&manifest.key).0);
     let reason = format!(
-        "the delivery of {label:?} has not finished, so files may be missing or old (repeat it, or delete {}; \
-         exclude={MANIFEST} takes the files as they are)",
+        "the delivery of {label:?} has not finished, so files may be missing or old (repeat it, or delete {}; {AS_THEY_ARE})",
         name::split(&manifest.key).1
     );
     match forebay_client::wall_clock().secs.abs_diff(manifest.mtime.secs) < ABANDONED_AFTER_SECS {
@@ -157,19 +164,31 @@ impl Scan<'_> {
         let unseen = std::mem::take(&mut self.exports.unseen);
         for key in unseen.iter().filter(|_| !self.request.filter.ignores_deliveries()) {
             if let Some(path) = tree.path_of(key).filter(|path| self.selection.takes(path)) {
-                let reason = format!(
-                    "{} is missing from its delivery (repeat that, or delete its manifest; exclude={MANIFEST} takes the \
-                     files as they are)",
-                    self.request.tier.url(key)
-                );
-                self.contents.refuse(&path, TierError::Invalid { reason });
+                self.contents.refuse(&path, self.incomplete(key, "is missing from its delivery"));
             }
         }
     }
 
+    /// Fails if a delivered file has lost its end.
+    pub(super) fn need_whole(&self, object: &ObjectMeta) -> Result<(), TierError> {
+        let ObjectMeta { key, etag, size_bytes, .. } = object;
+        match self.exports.size_before_cut(key, etag, *size_bytes) {
+            Some(listed) if !self.request.filter.ignores_deliveries() => {
+                Err(self.incomplete(key, &format!("has {size_bytes} bytes, and had {listed} in its delivery")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn incomplete(&self, key: &str, fault: &str) -> TierError {
+        let url = self.request.tier.url(key);
+        TierError::Invalid { reason: format!("{url} {fault} (repeat that, or delete its manifest; {AS_THEY_ARE})") }
+    }
+
     /// Whether an object is to be left out, because only an earlier delivery had it.
     pub(super) fn is_earlier(&self, object: &ObjectMeta) -> bool {
-        self.exports.is_earlier(&object.key, &object.etag, object.mtime) && !self.request.filter.ignores_deliveries()
+        self.exports.is_earlier(&object.key, &object.etag, object.size_bytes, object.mtime)
+            && !self.request.filter.ignores_deliveries()
     }
 
     /// Examines objects that are named like manifests. Those that no export wrote are data.

@@ -69,8 +69,13 @@ pub(super) fn etag_of(meta: &Metadata, dir: &OwnedFd) -> io::Result<String> {
     }
     // Inode numbers are reused. Without birth times, the change time at least gives a replaced file another ETag.
     let born = born_ns(meta).map_or_else(|| format!("c{:x}", ctime_ns(meta)), |born| format!("b{born:x}"));
+    Ok(format!("{etag}-{born}-{}", directory_id(dir)?))
+}
+
+/// What tells a directory from its copies, and stays when it is renamed.
+pub(super) fn directory_id(dir: &OwnedFd) -> io::Result<String> {
     let dir = metadata(dir)?;
-    Ok(format!("{etag}-{born}-{:x}", dir.ino() ^ born_ns(&dir).unwrap_or(0) as u64))
+    Ok(format!("{:x}", dir.ino() ^ born_ns(&dir).unwrap_or(0) as u64))
 }
 
 pub(crate) fn with_ctime(etag: &str, ctime_ns: i128) -> String {

@@ -22,6 +22,7 @@ use super::access::{READ, SEARCH, may};
 use super::identity::assume;
 use super::modes::copy_mode;
 use super::path::{is_link, open_file_in, readable, step};
+use super::version::directory_id;
 use super::{FileTier, TEMP_PREFIX, object};
 use crate::{ObjectMeta, name};
 
@@ -43,6 +44,8 @@ pub enum Entry {
         mode: u16,
         /// Its modification time.
         mtime: Timestamp,
+        /// Its owner.
+        uid: u32,
     },
     /// A symlink.
     Symlink {
@@ -52,6 +55,8 @@ pub enum Entry {
         target: Vec<u8>,
         /// Its modification time.
         mtime: Timestamp,
+        /// Its owner.
+        uid: u32,
     },
     /// The key of a pipe, socket or device.
     Special(String),
@@ -124,6 +129,15 @@ impl FileTier {
     ) -> Result<Vec<String>, TierError> {
         let owned = directory.to_owned();
         self.block(directory, move |tier| tier.read_keys(&owned, start).map_err(|e| tier.explain(&owned, &e))).await
+    }
+
+    pub(crate) async fn place(self: Arc<Self>, directory: &str) -> Result<String, TierError> {
+        let owned = directory.to_owned();
+        let identify = move |tier: &Self| {
+            let id = tier.open_dir(&owned, tier.user.as_ref()).and_then(|dir| directory_id(&dir));
+            id.map_err(|e| tier.explain(&owned, &e))
+        };
+        self.block(directory, identify).await
     }
 
     fn read_keys(&self, directory: &str, start: &str) -> io::Result<Vec<String>> {
@@ -230,7 +244,8 @@ fn inspect(dir: &OwnedFd, name: &str, key: String, kind: Option<Type>, user: Opt
             may(&dir, user, READ | SEARCH)?;
             let opened = std::fs::File::from(readable(&dir)?);
             let mode = copy_mode(&opened, &opened.metadata()?, user)?;
-            (Entry::Directory { key, mode, mtime: mtime(&fstat(&dir)?) }, Some(dir))
+            let stat = fstat(&dir)?;
+            (Entry::Directory { key, mode, mtime: mtime(&stat), uid: stat.st_uid }, Some(dir))
         }
         Some(Type::Symlink) => {
             let stat = fstatat(dir, name, AtFlags::AT_SYMLINK_NOFOLLOW)?;
@@ -238,7 +253,7 @@ fn inspect(dir: &OwnedFd, name: &str, key: String, kind: Option<Type>, user: Opt
                 Err(Errno::EINVAL) => return Ok(None),
                 target => target?.into_vec(),
             };
-            (Entry::Symlink { key, target, mtime: mtime(&stat) }, None)
+            (Entry::Symlink { key, target, mtime: mtime(&stat), uid: stat.st_uid }, None)
         }
         Some(_) => (Entry::Special(key), None),
     }))

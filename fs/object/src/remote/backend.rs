@@ -16,6 +16,7 @@ use object_store::{ClientOptions, ObjectStore, RetryConfig};
 
 use super::azure::BlobRequests;
 use super::fault::{Cause, Fault};
+use super::parts::PartRequests;
 use super::provider;
 use super::settings::{Kind, Root, parse_url};
 use super::transport::Transport;
@@ -37,6 +38,8 @@ pub(super) struct Backend {
     pub creating: Option<Box<dyn MultipartStore>>,
     /// For S3, which sends an object's checksum only if asked. Asking can need further rights, so `api` does not.
     pub checksums: Option<Box<dyn Api>>,
+    /// For S3.
+    pub parts: Option<PartRequests>,
     /// For Azure: completes uploads and deletes blobs.
     pub azure: Option<BlobRequests>,
 }
@@ -62,12 +65,12 @@ pub(super) fn build(root: &Root, settings: &StoreSettings) -> Result<Vec<Arc<Bac
     let anonymous = settings.auth == StoreAuth::Anonymous;
     let urls = endpoint_urls(root.kind, settings)?;
     let mut backends = Vec::new();
-    let mut add = |url, api: Box<dyn Api>, creating: Option<Box<dyn MultipartStore>>, checksums, azure| {
-        backends.push(Arc::new(Backend { url, api, creating, checksums, azure }));
-    };
+    let plain =
+        |url, api: Box<dyn Api>| Backend { url, api, creating: None, checksums: None, parts: None, azure: None };
     match root.kind {
         Kind::S3 => {
-            let builder = s3(root, settings, provider::aws(settings)?)?;
+            let credentials = provider::aws(settings)?;
+            let builder = s3(root, settings, credentials.clone())?;
             for url in urls {
                 let endpoint = if settings.virtual_host { virtual_host(&url, &root.bucket)? } else { url.clone() };
                 let client = |transport: Transport| {
@@ -78,7 +81,22 @@ pub(super) fn build(root: &Root, settings: &StoreSettings) -> Result<Vec<Arc<Bac
                 let asking = ClientOptions::new().with_default_headers(HeaderMap::from_iter([mode]));
                 let asking = builder.clone().with_client_options(asking).with_endpoint(&endpoint);
                 let checksums: Box<dyn Api> = Box::new(asking.with_http_connector(transport.clone()).build()?);
-                add(url, Box::new(client(transport.clone())?), Some(Box::new(creating)), Some(checksums), None);
+                let parts = PartRequests {
+                    bucket_url: if settings.virtual_host {
+                        endpoint.clone()
+                    } else {
+                        format!("{endpoint}/{}", root.bucket)
+                    },
+                    region: region(settings).to_owned(),
+                    credentials: (!anonymous).then(|| credentials.clone()),
+                    transport: transport.clone(),
+                };
+                backends.push(Backend {
+                    creating: Some(Box::new(creating)),
+                    checksums: Some(checksums),
+                    parts: Some(parts),
+                    ..plain(url, Box::new(client(transport.clone())?))
+                });
             }
         }
         Kind::Azure => {
@@ -94,7 +112,8 @@ pub(super) fn build(root: &Root, settings: &StoreSettings) -> Result<Vec<Arc<Bac
                 let api = Box::new(builder.clone().with_endpoint(url.clone()).build()?);
                 let (container_url, account) = (format!("{url}/{}", root.bucket), settings.account.clone());
                 let (credentials, transport) = (credentials.clone(), transport.clone());
-                add(url, api, None, None, Some(BlobRequests { container_url, account, credentials, transport }));
+                let azure = Some(BlobRequests { container_url, account, credentials, transport });
+                backends.push(Backend { azure, ..plain(url, api) });
             }
         }
         Kind::Gcs => {
@@ -108,11 +127,11 @@ pub(super) fn build(root: &Root, settings: &StoreSettings) -> Result<Vec<Arc<Bac
                 .with_http_connector(transport);
             for url in urls {
                 let api = Box::new(builder.clone().with_base_url(&url).build()?);
-                add(url, api, None, None, None);
+                backends.push(plain(url, api));
             }
         }
     }
-    Ok(backends)
+    Ok(backends.into_iter().map(Arc::new).collect())
 }
 
 fn endpoint_urls(kind: Kind, settings: &StoreSettings) -> Result<Vec<String>, Fault> {

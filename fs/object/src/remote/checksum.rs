@@ -1,4 +1,6 @@
-//! The checksum that a store keeps of a whole object.
+//! The checksum that a store keeps of an object: of all its bytes, or of the checksums of the parts of its upload.
+
+use std::collections::VecDeque;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use crc_fast::CrcAlgorithm;
@@ -33,37 +35,55 @@ pub struct Checksum {
     algorithm: Algorithm,
     value: Vec<u8>,
     is_etag: bool,
+    /// 0 for a checksum of the whole. Any other is usable only [with its parts](Self::with_parts).
+    pub(super) part_count: u16,
+    part_bytes: VecDeque<u64>,
 }
 
 impl Checksum {
     /// Finds the checksum in the response to a `HEAD` request, or to a `GET` request for all of an object.
     pub(super) fn of_response(headers: &HeaderMap) -> Option<Self> {
         let text = |name: &str| headers.get(name)?.to_str().ok();
-        let decode = |algorithm, value: &str| Self::new(algorithm, BASE64_STANDARD.decode(value.trim()).ok()?);
-        // A composite checksum is one of the parts' checksums, whose boundaries are unknown.
+        // A value that is made of N parts' checksums ends in `-N`.
+        let split = |value: &str| match value.trim().split_once('-') {
+            Some((value, count)) => Some((value.to_owned(), count.parse::<u16>().ok().filter(|count| *count > 0)?)),
+            None => Some((value.trim().to_owned(), 0)),
+        };
         let is_composite = text("x-amz-checksum-type") == Some("COMPOSITE");
+        let decode = |algorithm, value: &str| {
+            let (value, part_count) = split(value).filter(|(_, count)| *count > 0 || !is_composite)?;
+            Self::new(algorithm, BASE64_STANDARD.decode(value).ok()?, part_count)
+        };
         let named = NAMES.into_iter().find_map(|(name, algorithm)| {
-            let amazon = text(&format!("x-amz-checksum-{name}")).filter(|_| !is_composite);
+            let amazon = text(&format!("x-amz-checksum-{name}"));
             let google = headers.get_all("x-goog-hash").iter().filter_map(|value| value.to_str().ok());
             let mut google = google.flat_map(|value| value.split(','));
             decode(algorithm, amazon.or_else(|| google.find_map(|it| it.trim().strip_prefix(name)?.strip_prefix('=')))?)
         });
         let azure = || text("x-ms-blob-content-md5").or(text("x-ms-blob-type").and(text("content-md5")));
-        // S3's ETag is the MD5, unless the object has parts, is in a directory bucket, or is encrypted with another
-        // key than the store's.
+        // S3's ETag is the MD5, unless the object is in a directory bucket, or is encrypted with another key than the store's.
         let etag = || {
             let is_plain = text("x-amz-server-side-encryption").is_none_or(|kind| kind == "AES256")
                 && text("x-amz-server-side-encryption-customer-algorithm").is_none()
                 && text("x-amz-storage-class") != Some("EXPRESS_ONEZONE");
-            let hex = text("etag").map(|etag| etag.trim_matches('"')).filter(|hex| is_plain && hex.len() == 32)?;
-            let value = u128::from_str_radix(hex, 16).ok()?.to_be_bytes().into();
-            Some(Self { algorithm: Algorithm::Md5, value, is_etag: true })
+            let (hex, part_count) =
+                split(text("etag")?.trim_matches('"')).filter(|(hex, _)| is_plain && hex.len() == 32)?;
+            let value = u128::from_str_radix(&hex, 16).ok()?.to_be_bytes().into();
+            Some(Self { is_etag: true, ..Self::new(Algorithm::Md5, value, part_count)? })
         };
         named.or_else(|| decode(Algorithm::Md5, azure()?)).or_else(etag)
     }
 
-    fn new(algorithm: Algorithm, value: Vec<u8>) -> Option<Self> {
-        (value.len() == State::new(algorithm).finish().len()).then_some(Self { algorithm, value, is_etag: false })
+    fn new(algorithm: Algorithm, value: Vec<u8>, part_count: u16) -> Option<Self> {
+        let is_valid = value.len() == State::new(algorithm).finish().len();
+        is_valid.then_some(Self { algorithm, value, is_etag: false, part_count, part_bytes: VecDeque::new() })
+    }
+
+    /// Adds the sizes of the parts. `None` unless they make up an object of `size_bytes`.
+    pub(super) fn with_parts(self, sizes: Vec<u64>, size_bytes: u64) -> Option<Self> {
+        let total = sizes.iter().try_fold(0, |total: u64, size| total.checked_add(*size));
+        let is_whole = sizes.len() == usize::from(self.part_count) && total == Some(size_bytes);
+        is_whole.then(|| Self { part_bytes: sizes.into(), ..self })
     }
 
     /// Whether it is only an ETag that has the form of an MD5. In some stores that is no checksum at all.
@@ -75,31 +95,41 @@ impl Checksum {
     /// Begins to compare data with the checksum.
     #[must_use]
     pub fn compare(self) -> Comparison {
-        Comparison { state: State::new(self.algorithm), value: self.value }
+        Comparison { state: State::new(self.algorithm), checksum: self, of_parts: Vec::new() }
     }
 }
 
 /// Compares an object's data, in pieces from its start, with its [`Checksum`].
 pub struct Comparison {
     state: State,
-    value: Vec<u8>,
+    /// Its `part_bytes` are those that are still to come.
+    checksum: Checksum,
+    /// The checksums of the parts that have ended.
+    of_parts: Vec<u8>,
 }
 
 impl Comparison {
     /// Takes the next piece.
-    pub fn update(&mut self, data: &[u8]) {
-        match &mut self.state {
-            State::Crc(crc, _) => crc.update(data),
-            State::Md5(hash) => hash.update(data),
-            State::Sha1(hash) => hash.update(data),
-            State::Sha256(hash) => hash.update(data),
+    pub fn update(&mut self, mut data: &[u8]) {
+        while let Some(left) = self.checksum.part_bytes.front_mut() {
+            let (piece, rest) = data.split_at((*left).min(data.len() as u64) as usize);
+            self.state.update(piece);
+            *left -= piece.len() as u64;
+            if *left > 0 {
+                return;
+            }
+            data = rest;
+            self.checksum.part_bytes.pop_front();
+            self.of_parts.extend(std::mem::replace(&mut self.state, State::new(self.checksum.algorithm)).finish());
         }
+        self.state.update(data);
     }
 
     /// Whether the pieces have the checksum.
     #[must_use]
-    pub fn matches(self) -> bool {
-        self.state.finish() == self.value
+    pub fn matches(mut self) -> bool {
+        self.state.update(&self.of_parts);
+        self.state.finish() == self.checksum.value
     }
 }
 
@@ -121,6 +151,15 @@ impl State {
             Algorithm::Md5 => Self::Md5(Md5::new()),
             Algorithm::Sha1 => Self::Sha1(Sha1::new()),
             Algorithm::Sha256 => Self::Sha256(Sha256::new()),
+        }
+    }
+
+    fn update(&mut self, data: &[u8]) {
+        match self {
+            Self::Crc(crc, _) => crc.update(data),
+            Self::Md5(hash) => hash.update(data),
+            Self::Sha1(hash) => hash.update(data),
+            Self::Sha256(hash) => hash.update(data),
         }
     }
 

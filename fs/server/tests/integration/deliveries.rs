@@ -10,6 +10,7 @@ use forebay_testbed::{FILESYSTEM, Plan, Testbed, until};
 use forebay_tier::exports::{MANIFEST, MARKER};
 use forebay_types::{Cred, InodeId, TaskId, TierId};
 use forebay_wire::cluster::{AdminRequest, AttachTier, ClusterError, ClusterReply, TierCredentials};
+use forebay_wire::meta::NewNode;
 use forebay_wire::tier::{Conflict, Delivery, TaskSpec, TierError, TierUser};
 
 const ROOT: Cred = Cred::ROOT;
@@ -28,7 +29,7 @@ impl World {
         let fs = bed.mount("tester").await;
         let attach = AttachTier {
             fs: FILESYSTEM.into(),
-            name: "cold".into(),
+            name: "bucket".into(),
             url: "s3://b".into(),
             endpoint: mock.endpoints[0].clone(),
             region: String::new(),
@@ -62,7 +63,7 @@ impl World {
             manifest: MANIFEST.into(),
             marker: MARKER.into(),
             label: format!("{job:?}"),
-            id: job.map(|job| format!("{job} out 0")).unwrap_or_default(),
+            id: job.map(|job| format!("lab/{job}@100 out 0")).unwrap_or_default(),
             tag: job.map_or(Delivery::COMMAND_TAG.into(), |job| format!("job-{job}")),
             include: Vec::new(),
             exclude: Vec::new(),
@@ -139,6 +140,58 @@ async fn files_that_the_last_delivery_lacks_are_not_staged() {
     let error = world.staged("out/", &[]).await.unwrap_err().to_string();
     assert!(error.contains("out/2 is missing from its delivery"), "{error}");
     assert_eq!(world.staged("out/", &["2"]).await.unwrap(), ["1", "README"]);
+
+    world.mock.put("out/2", "");
+    for source in ["out/", "out/2"] {
+        let error = world.staged(source, &[]).await.unwrap_err().to_string();
+        assert!(error.contains("out/2 has 0 bytes, and had 6"), "{error}");
+    }
+    world.mock.put("out/2", "edited by its owner");
+    assert_eq!(world.staged("out/", &[]).await.unwrap(), ["1", "2", "README"]);
+
+    let empty = world.results("empty", &[]).await;
+    world.run(world.delivery(second, Some(8), Conflict::Overwrite)).await.unwrap();
+    world.run(world.delivery(empty, Some(9), Conflict::Overwrite)).await.unwrap();
+    assert_eq!(world.staged("out/", &[]).await.unwrap(), ["1", "2", "README"], "a task of the same array");
+    world.mock.state().bucket.objects.retain(|key, _| !key.contains("job-9"));
+    world.run(world.delivery(empty, None, Conflict::Overwrite)).await.unwrap();
+    assert_eq!(world.staged("out/", &[]).await.unwrap(), ["README"]);
+
+    world.mock.state().bucket.objects.get_mut(&format!("out/{MANIFEST}")).unwrap().data.truncate(40);
+    for source in ["out/", "out/1"] {
+        let error = world.staged(source, &[]).await.unwrap_err().to_string();
+        assert!(error.contains("cut short or damaged"), "{error}");
+    }
+    assert_eq!(world.staged("out/", &[MANIFEST]).await.unwrap(), ["1", "2", "3", "4", "README"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn symlinks_and_directories_that_the_last_delivery_lacks_are_not_staged() {
+    let mut world = World::new().await;
+    let (bucket, directory_tier) = (world.tier, world.bed.attach_cold().await.0);
+    let dir = world.results("results", &["a"]).await;
+    for tier in [bucket, directory_tier] {
+        world.tier = tier;
+        let sub = world.fs.mkdir(&ROOT, dir, b"sub", 0o755).await.unwrap().ino;
+        make(&world.fs, sub, "b", "b".into()).await;
+        world.fs.mkdir(&ROOT, dir, b"empty", 0o755).await.unwrap();
+        world.fs.create(&ROOT, dir, b"link", NewNode::Symlink("a".into()), 0o777, true).await.unwrap();
+        world.run(world.delivery(dir, Some(1), Conflict::Overwrite)).await.unwrap();
+        assert_eq!(world.staged("out/", &[]).await.unwrap(), ["a", "empty", "link", "sub"]);
+        assert!(world.staged("out/empty/", &[]).await.unwrap().is_empty());
+
+        world.fs.unlink(&ROOT, sub, b"b").await.unwrap();
+        world.fs.unlink(&ROOT, dir, b"link").await.unwrap();
+        for name in ["sub", "empty"] {
+            world.fs.rmdir(&ROOT, dir, name.as_bytes()).await.unwrap();
+        }
+        world.run(world.delivery(dir, Some(2), Conflict::Overwrite)).await.unwrap();
+        assert_eq!(world.staged("out/", &[]).await.unwrap(), ["a"]);
+        let error = world.staged("out/sub/", &[]).await.unwrap_err().to_string();
+        assert!(error.contains("the last delivery there lacks it"), "{error}");
+        world.staged("out/empty/", &[]).await.unwrap_err();
+        assert_eq!(world.staged("out/sub/", &[MANIFEST]).await.unwrap(), ["b"]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

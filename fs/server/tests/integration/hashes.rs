@@ -456,6 +456,21 @@ async fn an_eviction_uploads_a_file_whose_source_is_damaged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_a_delivery_is_verified_and_an_edit_of_the_original_is_accepted() {
+    let size = 5000;
+    let world = World::new(&[size]).await;
+    let copied = std::process::Command::new("cp").args(["-r", "out", "copy"]).current_dir(&world.cold).status();
+    assert!(copied.unwrap().success());
+    world.flip_in("copy", size, 100);
+    for (into, source) in [("whole", "copy/"), ("single", "copy/f5000")] {
+        assert_damaged(&world.recall(world.import(into, source, false).await, None).await);
+    }
+    std::fs::rename(world.cold.join("out"), world.cold.join("moved")).unwrap();
+    std::fs::write(world.cold.join("moved").join(name(size)), vec![1; size]).unwrap();
+    assert_eq!(world.recall(world.import("edited", "moved/", false).await, None).await.state, TaskState::Done);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_etag_counts_as_an_md5_unless_the_stores_other_objects_show_otherwise() {
     let (mock, world) = World::with_bucket().await;
     let put = |key: String, data: &str| {
@@ -471,6 +486,24 @@ async fn an_etag_counts_as_an_md5_unless_the_stores_other_objects_show_otherwise
         put(format!("md5/{name}"), data);
     }
     let ended = world.recall(world.import("beside", "md5/", false).await, None).await;
+    assert_damaged(&ended);
+    assert_eq!(ended.done_files, 1);
+
+    // The same data, uploaded as "1234" and "56789".
+    mock.quirk(|request, bucket| {
+        let mut response = bucket.answer(&request);
+        if let Some(number) = request.query.get("partNumber") {
+            response.body.truncate(if number == "1" { 4 } else { 5 });
+            response.headers.insert("x-amz-mp-parts-count".into(), "2".into());
+        }
+        response
+    });
+    for (key, data) in [("parts/damaged", "123456788"), ("parts/sound", "123456789")] {
+        mock.put(key, data);
+        let etag = "\"d8399932ce6023ac3365f50fbbcde132-2\"";
+        mock.state().bucket.objects.get_mut(key).unwrap().headers.insert("etag".into(), etag.into());
+    }
+    let ended = world.recall(world.import("parts", "parts/", false).await, None).await;
     assert_damaged(&ended);
     assert_eq!(ended.done_files, 1);
 

@@ -70,6 +70,13 @@ impl Reader {
         self.is_invalid
     }
 
+    /// Whether the text begins as every manifest does, as far as it goes. A crash can leave zeros in place of data.
+    #[must_use]
+    pub fn begins_like_manifest(&self) -> bool {
+        let text = self.header.iter().filter(|byte| !byte.is_ascii_whitespace() && **byte != 0);
+        text.zip(br#"{"version""#).all(|(found, wanted)| found == wanted)
+    }
+
     /// Returns the document with empty lists, or nothing if an entry was invalid.
     #[must_use]
     pub fn header(&self) -> &[u8] {
