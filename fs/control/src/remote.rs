@@ -11,7 +11,11 @@
 //! [`ExchangeKey`] of REQUEST and REPLY, and only the stager's user can decode it.
 //!
 //! A stager of the previous release names no user, and a caller of that release sends no key. Their lines are clear,
-//! so secrets are always the payload of a further credential, which only root can decode.
+//! so secrets are always the payload of a further credential, which only root can decode. Nothing authenticates a challenge,
+//! so a caller sends a clear request only after the signed reply to a ping has shown that the stager is that old.
+//!
+//! A stager accepts only credentials that begin with `MUNGE:`, and a caller only challenges that begin with `forebay-stagerd`.
+//! So the credential of a reply is never valid for a request, nor that of a request for a reply.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -22,10 +26,14 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use forebay_program::console::printable;
 
+use crate::stager::{StagerCall, StagerRequest, VERSION};
+
 /// Maximum length of a challenge or credential, in bytes.
 pub const CREDENTIAL_MAX_BYTES: u64 = 4096;
 /// Stands in for the credential of a reply that refuses a caller who is not authenticated.
 pub const UNSIGNED: &[u8] = b"unsigned\n";
+/// The start of a challenge.
+const GREETING: &str = "forebay-stagerd ";
 /// What precedes the stager's uid in a challenge.
 const READER_MARK: &str = " uid=";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,7 +59,6 @@ pub struct Signed {
 }
 
 /// Returns the payload that binds a credential to `message` and to what came before it.
-#[must_use]
 pub fn binding(before: &[u8], message: &[u8]) -> String {
     let mut hasher = blake3::Hasher::new();
     hasher.update(blake3::hash(before).as_bytes()).update(message);
@@ -71,12 +78,13 @@ pub(crate) fn random_hex() -> io::Result<String> {
 
 /// Returns a fresh challenge line.
 pub fn challenge() -> io::Result<Vec<u8>> {
-    Ok(format!("forebay-stagerd {}{READER_MARK}{}\n", random_hex()?, nix::unistd::geteuid()).into_bytes())
+    Ok(format!("{GREETING}{}{READER_MARK}{}\n", random_hex()?, nix::unistd::geteuid()).into_bytes())
 }
 
 /// The user for whom a caller encrypts; `None` for a stager of the previous release.
 fn reader_of(challenge: &[u8]) -> io::Result<Option<u32>> {
     let challenge = String::from_utf8_lossy(challenge);
+    let challenge = challenge.strip_prefix(GREETING).ok_or_else(untrusted)?;
     let Some((_, uid)) = challenge.trim_end().split_once(READER_MARK) else { return Ok(None) };
     uid.parse().ok().filter(|uid| is_trusted(*uid)).map(Some).ok_or_else(untrusted)
 }
@@ -104,7 +112,6 @@ pub struct ExchangeKey([u8; blake3::KEY_LEN]);
 
 impl ExchangeKey {
     /// Splits the payload of a caller's credential into its [`binding`] and its key.
-    #[must_use]
     pub fn split(payload: &str) -> (&str, Option<Self>) {
         let parts =
             payload.split_once(' ').and_then(|(binding, key)| Some((binding, blake3::Hash::from_hex(key).ok()?)));
@@ -116,7 +123,6 @@ impl ExchangeKey {
     }
 
     /// The length of the encrypted line of a text of `bytes`, at most.
-    #[must_use]
     pub const fn line_bytes(bytes: u64) -> u64 {
         bytes.div_ceil(3) * 4 + 1
     }
@@ -131,7 +137,6 @@ impl ExchangeKey {
     }
 
     /// Returns the encrypted line. A key must encrypt only one text for each part.
-    #[must_use]
     pub fn encrypt(&self, part: Part, mut text: Vec<u8>) -> Vec<u8> {
         self.apply(part, &mut text);
         (BASE64_STANDARD.encode(text) + "\n").into_bytes()
@@ -148,7 +153,6 @@ impl ExchangeKey {
 
 impl Munge {
     /// Uses the `munge` at `program`, and the `unmunge` beside it.
-    #[must_use]
     pub fn new(program: PathBuf) -> Self {
         Self { program }
     }
@@ -203,7 +207,6 @@ fn parse(output: &str) -> Option<Signed> {
 pub struct Route {
     /// Its hosts, separated by commas, or `auto` for Slurm's controllers.
     pub host: String,
-    /// Its port.
     pub port: u16,
     /// Signs the requests, and verifies the replies.
     pub munge: Munge,
@@ -267,7 +270,9 @@ impl Route {
             };
             match connected {
                 Ok(stream) => {
-                    return self.talk(stream, call, timeout, most).map_err(|error| io::Error::other(text(error)));
+                    return self
+                        .talk(stream, call, (timeout, most), false)
+                        .map_err(|error| io::Error::other(text(error)));
                 }
                 Err(error) => failures.push(text(error)),
             }
@@ -286,7 +291,15 @@ impl Route {
         Err(last)
     }
 
-    fn talk(&self, stream: TcpStream, call: &[u8], timeout: Duration, most: u64) -> io::Result<Vec<u8>> {
+    /// `is_old`: whether the stager has proved to be of the previous release.
+    fn talk(
+        &self,
+        stream: TcpStream,
+        asked: &[u8],
+        (timeout, most): (Duration, u64),
+        is_old: bool,
+    ) -> io::Result<Vec<u8>> {
+        let peer = stream.peer_addr()?;
         stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
         let mut reader = BufReader::new(&stream);
         let mut line = |most: u64, timeout: Duration| -> io::Result<Vec<u8>> {
@@ -299,11 +312,16 @@ impl Route {
         let (key, credential, call) = match reader_of(&challenge)? {
             Some(reader) => {
                 let key = ExchangeKey(random()?);
-                let call = key.encrypt(Part::Request, call.to_vec());
+                let call = key.encrypt(Part::Request, asked.to_vec());
                 let credential = self.munge.encrypt(reader, &key.join(&binding(&challenge, &call)))?;
                 (Some(key), credential.into_bytes(), call)
             }
-            None => (None, self.munge.sign(&binding(&challenge, call))?, call.to_vec()),
+            None => {
+                let ping =
+                    serde_json::to_string(&StagerCall { version: VERSION, request: StagerRequest::Ping })? + "\n";
+                let call = if is_old { asked.to_vec() } else { ping.into_bytes() };
+                (None, self.munge.sign(&binding(&challenge, &call))?, call)
+            }
         };
         (&stream).write_all(&[credential.as_slice(), &call].concat())?;
         let signature = line(CREDENTIAL_MAX_BYTES, timeout)?;
@@ -317,7 +335,8 @@ impl Route {
         }
         match key {
             Some(key) => key.decrypt(Part::Reply, &reply),
-            None => Ok(reply),
+            None if is_old => Ok(reply),
+            None => self.talk(TcpStream::connect_timeout(&peer, CONNECT_TIMEOUT)?, asked, (timeout, most), true),
         }
     }
 }

@@ -30,6 +30,21 @@ fn a_caller_encrypts_only_for_root_or_its_own_user() {
     assert_eq!(reader_of(&challenge().unwrap()).unwrap(), Some(own));
     assert!(reader_of(format!("forebay-stagerd 00 uid={}\n", own + 1).as_bytes()).is_err());
     assert_eq!(reader_of(b"forebay-stagerd 00\n").unwrap(), None);
+    assert!(reader_of(b"MUNGE:a credential:\n").is_err());
+}
+
+#[test]
+fn a_challenge_that_names_no_user_gets_only_a_ping() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (host, port) = ("127.0.0.1".to_owned(), listener.local_addr().unwrap().port());
+    let (munge, slurm_conf, scontrol) = (Munge::new("/bin/cat".into()), PathBuf::new(), PathBuf::new());
+    let route = Route { host, port, munge, slurm_conf, scontrol };
+    let caller = std::thread::spawn(move || route.exchange(b"a name\n", Duration::from_secs(60), 100));
+    let (mut stream, mut sent) = (listener.accept().unwrap().0, String::new());
+    stream.write_all(b"forebay-stagerd 00\n").unwrap();
+    BufReader::new(stream).read_line(&mut sent).unwrap();
+    assert!(sent.contains("ping") && !sent.contains("a name"), "{sent}");
+    assert!(caller.join().unwrap().is_err());
 }
 
 #[test]
