@@ -119,7 +119,7 @@ impl Checker<'_> {
                 Ok(probed) => (found.files, found.bytes, snapshot) = (probed.files, probed.bytes, probed.snapshot),
                 Err(problem) => report.problems.push(self.placed(&uri, problem)),
             }
-        } else if is_fixed(&input.source) && input.source.last_component() == crate::core::NEWEST {
+        } else if is_fixed(&input.source) && crate::core::split_newest(&uri).is_some() {
             let newest =
                 async { self.performer.with_generation(&submitter.resolve(&input.source)?, &submitter.user).await };
             report.problems.extend(newest.await.err().map(|problem| self.placed(&uri, problem)));

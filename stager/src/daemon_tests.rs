@@ -190,8 +190,8 @@ impl StagingFs for RecordingFs {
     async fn nodes(&self, _: u32, _: u32) -> Result<Vec<NodeMark>, FsError> {
         Ok(vec![NodeMark { node: "n1".into(), detached: true }])
     }
-    async fn paths(&self, _: u32) -> Result<BTreeMap<String, forebay_control::node::PathReport>, FsError> {
-        Err(FsError::Unreachable { reason: "results must arrive without the counters".into() })
+    async fn paths(&self, _: &str) -> Result<BTreeMap<String, forebay_control::node::PathReport>, FsError> {
+        Ok(BTreeMap::new())
     }
     async fn resolve(&self, _: &str, _: &str) -> Result<Option<InodeId>, FsError> {
         Ok(Some(InodeId(6)))

@@ -330,10 +330,9 @@ impl StagingFs for ForebayFs {
         self.said(calls.fs.session(), format!("{JOBS}/{job}/{CONTROL}/{name}"), written).await
     }
 
-    async fn paths(&self, job: u32) -> Result<BTreeMap<String, PathReport>, FsError> {
-        let calls = self.calls().await?;
-        let sums = paths::read(&calls, job).await;
-        self.said(calls.fs.session(), format!("{JOBS}/{job}/{CONTROL}/nodes"), sums).await
+    async fn paths(&self, view: &str) -> Result<BTreeMap<String, PathReport>, FsError> {
+        let nodes = &format!("{JOBS}/{view}/{CONTROL}/nodes");
+        self.with(nodes, |calls| async move { paths::read(&calls, nodes).await }).await
     }
 
     async fn nodes(&self, job: u32, restart: u32) -> Result<Vec<NodeMark>, FsError> {

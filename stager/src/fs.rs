@@ -14,7 +14,7 @@ use forebay_wire::tier::Donor;
 use forebay_wire::tier::{Generation, LeftOut, LinkScope, Progress, TaskSpec, TierError, TierUser};
 
 use crate::core::datasets::Space;
-use crate::core::{CloneSource, NodeMark, Probed, Restore, ViewSpec};
+use crate::core::{CloneSource, NodeMark, OutputFiles, Probed, Restore, ViewSpec};
 use crate::saves::{Unfinished, Verdict};
 use crate::workspaces::Workspace;
 
@@ -201,6 +201,9 @@ pub trait TreeFs: Send + Sync {
 
     /// Replaces the saves that are not whole with those of a generation, and removes the cut ones that this lacks.
     async fn mend(&self, from: Option<InodeId>, to: Placement<'_>, saves: &[Unfinished]) -> Result<(), FsError>;
+
+    /// Waits for the silent nodes outside a job that may have closed files of its output in a workspace, or fails and names them.
+    async fn await_closed_files(&self, view: &str, files: &OutputFiles) -> Result<(), FsError>;
 }
 
 /// The filesystem operations that staging needs.
@@ -249,7 +252,7 @@ pub trait StagingFs: DatasetFs {
     /// Atomically replaces a file in the view's [`forebay_control::view::CONTROL`] directory, so that a reader never sees a partial file.
     async fn write_control(&self, job: u32, name: &str, content: &[u8]) -> Result<(), FsError>;
     /// The nodes' path reports, summed for each directory of marks in the view.
-    async fn paths(&self, job: u32) -> Result<BTreeMap<String, PathReport>, FsError>;
+    async fn paths(&self, view: &str) -> Result<BTreeMap<String, PathReport>, FsError>;
     /// Returns the nodes that have attached an attempt.
     async fn nodes(&self, job: u32, restart: u32) -> Result<Vec<NodeMark>, FsError>;
     /// Resolves a path below `<JOBS>/<view>`; `None` if it does not exist. The user controls the path, so symlinks are

@@ -9,7 +9,6 @@ mod tasks;
 
 pub(crate) use self::checkpoints::random_task;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -183,7 +182,12 @@ impl Performer {
                 // No deadline: a large tree takes minutes, and each of its requests has one.
                 let _slot = self.clone_slots.acquire().await;
                 let cloned = self.fs.clone_files(&view, &source, tier_user(uid, gid).await?).await;
-                cloned.map(|()| Answer::Done).map_err(|error| problem_of(&error, doing))
+                cloned.map_err(|error| problem_of(&error, doing))?;
+                if is_input {
+                    Ok(Answer::Done)
+                } else {
+                    self.call(doing, self.fs.paths(&view)).await.map(Answer::Cloned)
+                }
             }
             Action::HoldSnapshot { snapshot, uri, job, held } => {
                 let noted = async { Ok(self.fs.hold_snapshot(snapshot, job, held).await) };
@@ -322,13 +326,8 @@ impl Performer {
             }
             Action::ReadNodes { job, restart } => {
                 let marks = self.call_free(StagingDirection::Out, fs.nodes(job, restart)).await?;
-                // Read the reports after the marks, because a node writes its report before its mark. A failure to read
-                // counters must never delay the results.
-                let paths = self.call_free(StagingDirection::Out, fs.paths(job)).await.unwrap_or_else(|problem| {
-                    tracing::warn!(job, "cannot read the nodes' path reports: {}", problem.text);
-                    BTreeMap::new()
-                });
-                Ok(Answer::Nodes(marks, paths))
+                // Read the reports after the marks, because a node writes its report before its mark.
+                Ok(Answer::Nodes(marks, self.call_free(StagingDirection::Out, fs.paths(&job.to_string())).await?))
             }
             Action::DropHold { dataset, job } => self
                 .call_free(StagingDirection::In, self.holds.release(&**fs, dataset, job))

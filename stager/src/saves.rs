@@ -12,6 +12,7 @@ use std::sync::LazyLock;
 use forebay_tier::name;
 use forebay_types::Timestamp;
 use forebay_types::glob::Glob;
+use serde::{Deserialize, Serialize};
 
 use crate::core::Occasion;
 
@@ -54,7 +55,7 @@ const TEXTS: &str = "*.txt,*.csv,*.tsv,*.jsonl";
 const DRAFTS: &str = "*.tmp,*.part,*.partial,.tmp*,tmp";
 /// The words before the number of a plain program's step.
 const STEP_WORDS: [&str; 6] = ["step", "epoch", "iter", "iteration", "checkpoint", "ckpt"];
-/// A plain file that was never rewritten may be the first half of the first save, until it is this old.
+/// A job that has ended was not between two files of a step, if it had left the first one for this long.
 const SETTLED_S: i64 = 60;
 
 /// A list of patterns, as in `exclude=`.
@@ -128,6 +129,14 @@ impl Entry {
     }
 }
 
+/// The only file of a plain program. It may be the first half of the first save, until another one has taken its place.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct OnlyFile {
+    /// Its path without digits.
+    shape: String,
+    btime: Timestamp,
+}
+
 /// What the judgement depends on beside the files.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Context<'a> {
@@ -139,6 +148,8 @@ pub struct Context<'a> {
     pub now: Timestamp,
     /// When the job last asked for a generation. It then relies on getting that one back after half a save.
     pub asked_at: Option<Timestamp>,
+    /// [`Verdict::only_file`] of the judgement before.
+    pub only_file: Option<&'a OnlyFile>,
 }
 
 /// The ways in which a save can fall short, from the mildest.
@@ -178,6 +189,8 @@ pub struct Verdict {
     pub flawed: Vec<String>,
     /// Whether no marker and no format has been found.
     pub is_plain: bool,
+    /// If there is one plain file: the first of its kind that was found alone.
+    pub only_file: Option<OnlyFile>,
 }
 
 impl Verdict {
@@ -437,18 +450,22 @@ impl Tree<'_> {
         };
         verdict.flawed = entries.iter().enumerate().filter(is_dropped).map(|(_, it)| it.path.clone()).collect();
         let flawed = files.iter().find_map(|at| entries[*at].flawed());
-        // A script can exit with 0 after its program was killed.
-        let has_hidden_a_death = self.context.occasion == Occasion::Success && flawed.is_some();
+        if let [only] = files[..] {
+            let (shape, btime) = (entries[only].path.replace(|c: char| c.is_ascii_digit(), ""), entries[only].btime);
+            let first = self.context.only_file.filter(|first| first.shape == shape).cloned();
+            verdict.only_file = first.or(Some(OnlyFile { shape, btime }));
+        }
         let unproven = |reason: &str| Some((Defect::Unproven, reason.to_owned()));
         let defect = match (self.context.marker, &files[..]) {
             (_, []) => None,
             (Some(marker), _) => Some((Defect::Doubtful, format!("its marker {marker} is missing"))),
-            _ if (!self.is_vouched_for() || has_hidden_a_death) && self.steps(&files, &mut verdict) => return verdict,
+            // A script can exit with 0 after its program has failed in a save.
+            _ if self.context.occasion != Occasion::Asked && self.steps(&files, &mut verdict) => return verdict,
             (_, [only]) if entries[*only].flaw == Some(Flaw::Short) => flawed.map(|reason| (Defect::Cut, reason)),
             _ if flawed.is_some() => flawed.map(|reason| (Defect::Doubtful, reason)),
             _ if self.is_vouched_for() => None,
-            (_, [only]) if self.is_settled(&entries[*only]) => None,
-            (_, [_]) => unproven("its first save may not be complete"),
+            (_, [only]) if self.is_whole_alone(&entries[*only], &verdict) => None,
+            (_, [_]) => unproven("its only file may be half of its first save: give marker="),
             _ => {
                 let is_old = |at: &usize| self.context.asked_at.is_some_and(|asked| entries[*at].mtime <= asked);
                 let is_mixed = files.iter().any(is_old) && !files.iter().all(is_old);
@@ -463,11 +480,12 @@ impl Tree<'_> {
         verdict
     }
 
-    fn is_settled(&self, file: &Entry) -> bool {
+    fn is_whole_alone(&self, file: &Entry, verdict: &Verdict) -> bool {
         let is_old = self.context.now.secs - file.mtime.secs >= SETTLED_S;
         // A step's directory is for several files.
         let is_alone = Step::of(&file.path).is_none_or(|step| step.top == file.path);
-        file.is_rewritten || is_old || (is_alone && self.context.occasion == Occasion::Ended)
+        let is_successor = verdict.only_file.as_ref().is_some_and(|first| first.btime != file.btime);
+        file.is_rewritten || is_successor || ((is_alone || is_old) && self.context.occasion == Occasion::Ended)
     }
 
     /// Judges plain files as numbered steps. Returns false if they are not several of those.
@@ -484,14 +502,17 @@ impl Tree<'_> {
         if steps.len() < 2 || steps.values().flatten().any(|(at, _)| entries[*at].is_rewritten) {
             return false;
         }
-        let (newest, mut before) = (steps.keys().next_back().copied(), BTreeSet::new());
+        let (newest, mut before) = (steps.keys().next_back().copied(), BTreeSet::<(&str, &str)>::new());
         for (&number, parts) in &steps {
             let names: BTreeSet<_> = parts.iter().map(|(_, step)| step.around).collect();
+            let is_success = self.context.occasion == Occasion::Success;
+            // The last step of a run may have other names, but not just a part of those that all steps have had.
+            let lacks_a_file = !names.is_superset(&before) && (!is_success || names.is_subset(&before));
             let flawed = parts.iter().map(|(at, _)| &entries[*at]).find(|it| it.flaw.is_some());
             let defect = match flawed {
                 Some(it) if it.flaw == Some(Flaw::Open) => it.flawed().map(|reason| (Defect::Unproven, reason)),
                 Some(it) => it.flawed().map(|reason| (Defect::Cut, reason)),
-                None => (Some(number) == newest && !names.is_superset(&before))
+                None => (Some(number) == newest && lacks_a_file)
                     .then(|| (Defect::Unproven, format!("step {number} lacks a file of the step before it"))),
             };
             match defect {
@@ -503,7 +524,9 @@ impl Tree<'_> {
                     }
                 }
             }
-            before = names;
+            let is_first = Some(&number) == steps.keys().next();
+            before = if is_success && !is_first { &names & &before } else { names };
+            before.retain(|(start, end)| !start.contains("best") && !end.contains("best"));
         }
         verdict.flawed.extend(others.iter().filter(|it| it.flaw.is_some()).map(|it| it.path.clone()));
         true

@@ -28,7 +28,7 @@ fn written(steps: &str) -> Vec<Entry> {
 fn judged(steps: &str, marker: Option<&str>, occasion: Occasion) -> String {
     let entries = written(steps);
     let now = entries.iter().map(|it| it.mtime).max().unwrap();
-    let verdict = judge(&entries, Context { occasion, marker, now, asked_at: None });
+    let verdict = judge(&entries, Context { occasion, marker, now, ..Context::default() });
     let whole: BTreeSet<_> = verdict.whole.iter().filter_map(|at| entries[*at].path.split('/').next()).collect();
     let mut words: Vec<String> = whole.into_iter().map(str::to_owned).collect();
     words.extend(verdict.unfinished.iter().map(|it| format!("{:?}:{}", it.defect, it.path)));
@@ -118,7 +118,8 @@ fn plain_files_count_only_if_something_shows_that_they_are_whole() {
         &[
             (Periodic, "model", "Unproven: stop"),
             (Periodic, "model model log~", "model"),
-            (Periodic, "model a.log b.log c.log d.log e.log f.log", "model"),
+            (Periodic, "model a.log b.log c.log d.log e.log f.log", "Unproven: stop"),
+            (Ended, "model a.log", "model"),
             (Periodic, "model optimizer model optimizer", "Unproven: stop"),
             (Periodic, "ckpt-0 ckpt-1 ckpt-0", "Unproven: stop"),
             (Periodic, "step-1/a step-1/b step-2/a", "step-1 Unproven:step-2"),
@@ -129,6 +130,10 @@ fn plain_files_count_only_if_something_shows_that_they_are_whole() {
             (Ended, "model.pt<", "Cut: stop"),
             (Ended, "checkpoint-1/training_args.bin checkpoint-2/training_args.bin", "checkpoint-1 checkpoint-2"),
             (Success, "step_1/a step_2/a step_3/a!", "step_1 step_2 Cut:step_3"),
+            (Success, "step_1/a step_1/b step_2/a", "step_1 Unproven:step_2"),
+            (Success, "step_1/a step_2/a step_2/b step_3/a", "step_1 step_2 step_3"),
+            (Success, "step_1_loss_3 step_2_loss_2", "step_1_loss_3 step_2_loss_2"),
+            (Success, "step_1 best_step_1 step_2", "best_step_1 step_1 step_2"),
             (Success, "a b log!", "a b"),
             (Asked, "a b!", "Doubtful: stop"),
         ],
@@ -141,5 +146,19 @@ fn a_job_that_has_asked_for_a_generation_gets_it_back_after_half_a_save() {
         let asked_at = Some(Timestamp { secs: 25, nanos: 0 });
         let verdict = judge(&written(steps), Context { occasion: Occasion::Ended, asked_at, ..Context::default() });
         assert_eq!(verdict.unfinished[0].defect, defect, "{steps}");
+    }
+}
+
+#[test]
+fn an_only_file_counts_once_it_has_replaced_another() {
+    let mut only_file = None;
+    // Each log shifts the time at which the file is created.
+    let history =
+        [("m-1", false), ("m-1", false), ("log m-2", true), ("log m-2", true), ("m-2 b", false), ("log m-3", false)];
+    for (steps, is_whole) in history {
+        let context = Context { occasion: Occasion::Periodic, only_file: only_file.as_ref(), ..Context::default() };
+        let verdict = judge(&written(steps), context);
+        assert_eq!(!verdict.whole.is_empty(), is_whole, "{steps}");
+        only_file = verdict.only_file;
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_client::{ClientError, Filesystem};
-use forebay_stager::core::{InputLink, NodeMark, ScratchDir, ViewSpec};
+use forebay_stager::core::{InputLink, NodeMark, OutputFiles, ScratchDir, ViewSpec};
 use forebay_stager::forebay_fs::ForebayFs;
 use forebay_stager::fs::{FsError, Located, StagingFs};
 use forebay_testbed::{FILESYSTEM, Plan, TIMEOUT, Testbed};
@@ -162,10 +162,10 @@ async fn holds_marks_and_control_files_are_idempotent() {
         world.fs.write(file, 0, json.into()).await.unwrap();
         world.fs.fsync(file).await.unwrap();
     }
-    let paths = stager.paths(7).await.unwrap();
+    let paths = stager.paths("7").await.unwrap();
     let sums: Vec<_> = paths.iter().map(|(marks, sum)| (marks.as_str(), sum.bytes.fuse_bytes)).collect();
     assert_eq!((sums, paths["1"].unused["rdma"].as_str()), (vec![("1", 3), ("10", 4)], "no device"));
-    assert!(stager.paths(8).await.unwrap().is_empty());
+    assert!(stager.paths("8").await.unwrap().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -307,4 +307,46 @@ async fn snapshot_is_probed_as_the_user_and_held() {
     stager.hold_snapshot(id, 7, false).await.unwrap();
     let error = stager.hold_snapshot(id, 7, true).await.unwrap_err();
     assert!(matches!(error, FsError::Namespace { errno: Errno::Stale, .. }), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_an_output_in_a_workspace_names_a_silent_node_that_has_closed_its_files() {
+    let world = World::new().await;
+    let stager = world.stager().await;
+    stager.create_view(&view(None)).await.unwrap();
+    let mut dir = InodeId::ROOT;
+    for name in ["above", "run", "results"] {
+        dir = world.fs.mkdir(&ROOT, dir, name.as_bytes(), 0o755).await.unwrap().ino;
+    }
+    world.fs.mkdir(&ROOT, world.attr("/above/run").await.ino, b"other", 0o755).await.unwrap();
+    // The node runs only inside its runtime's `block_on`.
+    let node = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let write = async {
+        let fs = world.bed.mount_delegating("paused").await;
+        fs.reopen_ended_sessions("paused").await.unwrap();
+        while fs.operations_not_sent() == 0 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            let _ = fs.unlink(&ROOT, dir, b"closed").await;
+            fs.create(&ROOT, dir, b"closed", NewNode::File, 0o644, true).await.unwrap();
+        }
+        fs
+    };
+    let paused = tokio::task::block_in_place(|| node.block_on(write));
+    let wait = async |path: &str| {
+        let files = OutputFiles { workspaces: Some("/above".into()), path: path.into(), ..OutputFiles::default() };
+        loop {
+            // A read outlasts the stager's timeout while the node's lease runs out.
+            match stager.trees().await_closed_files("7", &files).await {
+                Err(FsError::Unreachable { .. }) => {}
+                ended => return ended.map_err(|error| error.to_string()),
+            }
+        }
+    };
+    let ended = tokio::join!(wait("run/results"), wait("run/results/closed"), wait("run/other"));
+    drop(paused);
+    node.shutdown_background();
+    for error in [ended.0.unwrap_err(), ended.1.unwrap_err()] {
+        assert!(error.contains("node paused"), "{error}");
+    }
+    ended.2.unwrap();
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use forebay_client::{ClientError, Filesystem, Loss};
+use forebay_control::node::PathReport;
 use forebay_direct::Record;
 use forebay_fuse::abi::Opcode;
 use forebay_fuse::{Context, Errno};
@@ -20,6 +21,8 @@ use crate::takeover::{Note, notes};
 
 /// How long a failed call waits to learn its job. The process may hold a lock that the lookup needs.
 const JOB_LOOKUP: Duration = Duration::from_secs(1);
+/// How long a call waits until the stager can see its job's first error.
+const REPORT_WAIT: Duration = Duration::from_secs(5);
 /// The most bytes of paths in an event or a job's report. The log has all.
 const NAMED_BYTES: usize = 500;
 
@@ -29,6 +32,8 @@ pub(crate) struct ErrorsOfJob {
     /// A read or a `close` has failed, or data or a new name was not stored. Few scripts check those.
     pub failed_call: FirstError,
     pub loss: FirstError,
+    /// Both, once there is one. It has a receiver while that has still to reach the job's view.
+    pub report: watch::Sender<Option<PathReport>>,
 }
 
 #[derive(Debug)]
@@ -36,6 +41,7 @@ pub(crate) struct FirstError {
     job: u32,
     is_loss: bool,
     text: OnceLock<(String, Option<Record>)>,
+    report: watch::Sender<Option<PathReport>>,
 }
 
 impl FirstError {
@@ -46,6 +52,10 @@ impl FirstError {
     pub fn set(&self, text: String) {
         let Self { job, is_loss, .. } = *self;
         self.text.get_or_init(|| (text.clone(), notes::keep(|| Note::JobError { job, is_loss, text })));
+        self.report.send_modify(|report| {
+            let PathReport { close_error, loss, .. } = report.get_or_insert_default();
+            *(if is_loss { loss } else { close_error }) = self.get();
+        });
     }
 }
 
@@ -69,16 +79,37 @@ impl JobErrors {
 
     /// Notes the errors of a job for as long as the result exists.
     pub fn watch(&self, job: Job) -> Arc<ErrorsOfJob> {
-        let mut all = self.attached();
-        let [failed_call, loss] =
-            [false, true].map(|is_loss| FirstError { job: job.0, is_loss, text: OnceLock::new() });
-        let watched = all.get(&job).and_then(Weak::upgrade).unwrap_or(Arc::new(ErrorsOfJob { failed_call, loss }));
+        let (mut all, report) = (self.attached(), watch::Sender::new(None));
+        let [failed_call, loss] = [false, true].map(|is_loss| FirstError {
+            job: job.0,
+            is_loss,
+            text: OnceLock::new(),
+            report: report.clone(),
+        });
+        let watched =
+            all.get(&job).and_then(Weak::upgrade).unwrap_or(Arc::new(ErrorsOfJob { failed_call, loss, report }));
         all.insert(job, Arc::downgrade(&watched));
         watched
     }
 
     pub async fn until_losses_are_assigned(&self) {
         let _ = self.unassigned.subscribe().wait_for(|count| *count == 0).await;
+    }
+
+    /// Waits until the stager can see the errors of a user's jobs, so that a copy of what they write next is not delivered.
+    pub async fn until_errors_are_reported(&self, uid: u32) {
+        let is_pending = |errors: &Arc<ErrorsOfJob>| !errors.report.is_closed() && errors.report.borrow().is_some();
+        let pending: Vec<_> = self
+            .attached()
+            .iter()
+            .filter(|(job, _)| job.1 == uid)
+            .filter_map(|(_, it)| it.upgrade())
+            .filter(is_pending)
+            .collect();
+        if !pending.is_empty() {
+            let reported = futures::future::join_all(pending.iter().map(|errors| errors.report.closed()));
+            let _ = Box::pin(tokio::time::timeout(REPORT_WAIT, reported)).await;
+        }
     }
 
     fn has_job_of(&self, uid: u32) -> bool {
@@ -127,6 +158,7 @@ impl JobErrors {
                 watched.failed_call.set(error.clone());
             }
         }
+        self.until_errors_are_reported(uid).await;
     }
 
     /// The jobs that may have done lost work: the one whose view has the path, or else all of that user. The process

@@ -4,7 +4,7 @@ use forebay_control::view::ControlFile;
 use forebay_directive::{Conflict, Output};
 
 use crate::core::attach;
-use crate::core::delivery::{Export, OutputFiles};
+use crate::core::delivery::{Export, Occasion, OutputFiles, Restore};
 use crate::core::effect::{Action, CloneSource, JobRef, Slot, Work};
 use crate::core::ids::{Millis, TaskKind, task_id};
 use crate::core::live::VolatileState;
@@ -58,7 +58,7 @@ pub(crate) fn action_of(
         Slot::Clone(index) => {
             let output = record.outputs.get(index as usize)?;
             let (serial, files, rest) =
-                (output.copy.as_ref()?.serial, files_of(record, output, policy), record.rest(output));
+                (output.copy.as_ref()?.serial, Box::new(files_of(record, output, policy)), record.rest(output));
             let source = CloneSource::Output { serial, files, rest, marks: record.marks() };
             Action::Clone { view: record.view_name(), uid, gid, source }
         }
@@ -131,8 +131,19 @@ fn files_of(record: &Record, output: &OutputRecord, policy: &Policy) -> OutputFi
     let workspaces = workspace.map(|(above, _)| above.to_owned());
     // The path that the job itself used: its symlinks do not change when the view is moved aside.
     let top = workspaces.clone().unwrap_or_else(|| format!("/job/{}", record.key.job));
-    let view_path = format!("{}{top}", policy.mount.trim_end_matches('/'));
-    OutputFiles { workspaces, view_path, path, include: output.include.clone(), exclude: output.exclude.clone() }
+    let mount = policy.mount.trim_end_matches('/');
+    let alias = |line: &OutputRecord| {
+        (format!("{mount}{}/", record.fixed_scratch(line)), format!("{mount}/job/{}/{}/", record.key.job, line.scratch))
+    };
+    let (view_path, aliases) = (format!("{mount}{top}"), record.checkpoints().map(|(line, _)| alias(line)).collect());
+    OutputFiles {
+        workspaces,
+        view_path,
+        path,
+        aliases,
+        include: output.include.clone(),
+        exclude: output.exclude.clone(),
+    }
 }
 
 fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
@@ -153,11 +164,15 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         line => format!("{} out {}", record.key, line.flatten().unwrap_or(index)),
     };
     // A program that has succeeded may have added results since its last marker.
-    let marker = record.rest(output).filter(|rest| rest.occasion != super::Occasion::Success).and_then(|it| it.marker);
+    let (marker, last_of) = match record.rest(output) {
+        Some(rest) if rest.occasion == Occasion::Success => {
+            (None, record.restore(output).map(|of| Restore { rest, ..of }))
+        }
+        rest => (rest.and_then(|rest| rest.marker), None),
+    };
     Some(Work::Export(Box::new(Export {
         files: files_of(record, output, policy),
         clone: output.copy.as_ref().map(|copy| copy.serial),
-
         uri: output.uri.clone(),
         conflict: if is_overtaken { Conflict::Fail } else { output.conflict },
         attempt: record.attempt,
@@ -167,5 +182,6 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         tag: format!("job-{job}"),
         meets_copy: record.outputs.iter().any(|it| it.copy.is_some() && super::datasets::overlap(&it.uri, &output.uri)),
         keep: output.checkpoint.as_ref().map(|it| it.keep),
+        last_of,
     })))
 }

@@ -117,7 +117,7 @@ impl Reconciler<'_> {
                     input.cloned = true;
                 }
             }
-            (Slot::Clone(index), _) => self.set_clone(index, CloneState::Made),
+            (Slot::Clone(index), Answer::Cloned(reports)) => self.cloned(index, &reports),
             (Slot::Confirm(index), _) => self.confirmation_stored(index as usize),
             (Slot::Restore(index), Answer::Generation(found, warnings)) => {
                 self.record.restored(index as usize, found, warnings)

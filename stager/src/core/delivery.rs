@@ -11,6 +11,8 @@ pub struct OutputFiles {
     pub view_path: String,
     /// Path below the view.
     pub path: String,
+    /// The other absolute paths at which the job sees scratch directories, each with its path in the view. All end with `/`.
+    pub aliases: Vec<(String, String)>,
     /// Globs of the files to include.
     pub include: Vec<String>,
     /// Globs of the files to exclude.
@@ -73,6 +75,8 @@ pub struct Export {
     pub keep: Option<u32>,
     /// Whether its job has sent a copy to, above or below its place.
     pub meets_copy: bool,
+    /// For the generation after a success: the directory that it was taken from.
+    pub last_of: Option<Restore>,
 }
 
 /// The restore of a checkpoint.

@@ -252,7 +252,7 @@ pub enum CloneSource {
         /// The clone's number.
         serial: u32,
         /// What is cloned.
-        files: OutputFiles,
+        files: Box<OutputFiles>,
         /// For a checkpoint: when its directory is at rest.
         rest: Option<Rest>,
         /// The directory with the marks of the attempt's nodes.
@@ -477,6 +477,8 @@ pub enum Answer {
     NothingThere,
     /// Reply to [`Action::ReadNodes`]: the attempt's marks, and the sum of the path reports in each marks directory.
     Nodes(Vec<NodeMark>, BTreeMap<String, PathReport>),
+    /// Reply to [`Action::Clone`] of an output: those sums, read after the clone.
+    Cloned(BTreeMap<String, PathReport>),
     /// Reply to [`Action::Run`]: the generation that was saved or restored, if any, and what its user should know.
     Generation(Option<Generation>, Vec<Problem>),
     /// Reply to a restore that leaves other saves than a generation of its place: the newest generation's number, or 0.

@@ -45,7 +45,9 @@ pub use policy::Policy;
 pub use record::{InputRecord, NodeRecord, OutputRecord, OutputState, RECORD_VERSION, Record, Release, Retry, Stage};
 pub use slurm::priorities::Priorities;
 pub use slurm::slurm_job::{Ending, SlurmJob, SlurmState};
-pub use stages::checkpoints::{CHECKPOINTS, CheckpointRecord, NEWEST, NOT_AT_REST, OLD_MARKER, START, place_name};
+pub use stages::checkpoints::{
+    CHECKPOINTS, CheckpointRecord, NOT_AT_REST, OLD_MARKER, START, UNSAVED, place_name, split_newest,
+};
 pub use stages::confirmation::Confirmation;
 pub use stages::copies::{CloneState, CopyRecord, CopyStatus};
 pub use stages::plan::{MARK, read_directives, substitutions, user_problem};

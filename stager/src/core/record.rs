@@ -65,9 +65,9 @@ pub struct InputRecord {
     pub name: String,
     /// The source, with substitutions expanded.
     pub uri: String,
-    /// Whether it names the generation that was the newest of a checkpoint, in place of [`super::NEWEST`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_newest: bool,
+    /// The source as it was written, while `uri` has a number in place of its `gen-newest`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unpinned_uri: Option<String>,
     /// Globs of the files to include.
     pub include: Vec<String>,
     /// Globs of the files to exclude.

@@ -469,7 +469,7 @@ impl World {
             Action::Clone { view, source: CloneSource::Output { serial, .. }, .. } => {
                 assert!(self.views.contains(&view), "clone in {view} after its removal");
                 self.clones.insert((view, serial));
-                Ok(Answer::Done)
+                Ok(Answer::Cloned(self.paths.clone()))
             }
             Action::FindWorkspace { workspace, .. } => {
                 Ok(Answer::Workspace(format!("/workspace/u/{}", workspace.name)))

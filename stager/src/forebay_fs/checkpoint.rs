@@ -8,7 +8,8 @@ use forebay_client::{ClientError, wall_clock};
 use forebay_control::view::JOBS;
 use forebay_tier::import::Selection;
 use forebay_tier::name;
-use forebay_types::{Attr, Cred, FileKind, InodeId};
+use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
+use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::{TierError, TierUser};
 use tokio::time::Instant;
 
@@ -18,7 +19,7 @@ use super::survey::Survey;
 use super::trees::cred_of;
 use crate::core::{CHECKPOINTS, Occasion, OutputFiles, Rest, Restore, place_name};
 use crate::fs::{Placement, hot_name};
-use crate::saves::{Context, Defect, Unfinished, Verdict, judge};
+use crate::saves::{Context, Defect, OnlyFile, Unfinished, Verdict, judge};
 
 /// Plain files must not change for this long, because a program may close one and open it again.
 const QUIET: Duration = Duration::from_secs(2);
@@ -32,6 +33,8 @@ struct Subject<'a> {
     root: InodeId,
     selection: Selection,
     rest: &'a Rest,
+    /// The directory of the view's clones, which keeps [`Verdict::only_file`] in an attribute.
+    clones: InodeId,
     /// The hot copy of the job's newest generation.
     hot: Option<Attr>,
 }
@@ -50,8 +53,18 @@ impl Subject<'_> {
         survey.inspect(fs).await?;
         marker.iter().for_each(|marker| survey.add_markers(marker));
         let asked_at = self.hot.filter(|_| *has_asked).map(|hot| hot.btime);
-        let context = Context { occasion: *occasion, marker: marker.as_deref(), now: wall_clock(), asked_at };
-        let verdict = judge(&survey.entries, context);
+        let key = format!("trusted.forebay-only-{}", place_name(&self.rest.uri));
+        let known: Option<OnlyFile> = match fs.getxattr(&ROOT, self.clones, key.as_bytes()).await {
+            Err(ClientError::Posix(Errno::NoData)) => None,
+            json => serde_json::from_slice(&json?).unwrap_or_default(),
+        };
+        let (marker, only_file) = (marker.as_deref(), known.as_ref());
+        let verdict =
+            judge(&survey.entries, Context { occasion: *occasion, marker, now: wall_clock(), asked_at, only_file });
+        if verdict.only_file != known {
+            let json = serde_json::to_vec(&verdict.only_file).unwrap_or_default();
+            fs.setxattr(&ROOT, self.clones, key.as_bytes(), &json, XattrWhen::Always).await?;
+        }
         Ok((survey, verdict))
     }
 
@@ -84,7 +97,7 @@ impl<'a> Plan<'a> {
     ) -> Result<Result<Self, String>, ClientError> {
         let (hot, selection) =
             (calls.lookup(clones, &hot_name(&rest.uri)).await?, Selection::parse(&[], &files.exclude)?);
-        let subject = Subject { calls, user, root, selection, rest, hot };
+        let subject = Subject { calls, user, root, selection, rest, clones, hot };
         let (survey, verdict) = subject.judge().await?;
         let is_vouched_for = matches!(rest.occasion, Occasion::Asked | Occasion::Success);
         if let Some(reason) = verdict.hindrance(rest.occasion)
@@ -131,9 +144,9 @@ impl Calls {
     ) -> Result<Option<(Verdict, Option<Attr>)>, ClientError> {
         let found = self.find(name::trim(&format!("{JOBS}/{view}/{path}"))).await?;
         let Some(root) = found.filter(|it| it.kind == FileKind::Directory).map(|it| it.ino) else { return Ok(None) };
-        let hot = self.lookup(self.clones_of(view).await?.1, &hot_name(&rest.uri)).await?;
-        let subject =
-            Subject { calls: self, user: cred_of(user), root, selection: Selection::parse(&[], exclude)?, rest, hot };
+        let (clones, selection) = (self.clones_of(view).await?.1, Selection::parse(&[], exclude)?);
+        let hot = self.lookup(clones, &hot_name(&rest.uri)).await?;
+        let subject = Subject { calls: self, user: cred_of(user), root, selection, rest, clones, hot };
         let (survey, verdict) = subject.judge().await?;
         Ok((survey.files > 0).then_some((verdict, hot)))
     }

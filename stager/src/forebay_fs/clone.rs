@@ -122,6 +122,7 @@ async fn attempt(
             let dir = fs.mkdir(&ROOT, clones, at.1, 0o700).await?.ino;
             let roots = (top, fs.mkdir(&ROOT, dir, CLONED_VIEW.as_bytes(), 0o755).await?.ino);
             let mut cloner = Cloner::of_output(fs, user, roots, Selection::parse(&files.include, &files.exclude)?);
+            cloner.output.clone_from(files);
             cloner.marks_open_files = rest.as_ref().is_some_and(|rest| rest.allows_open_files);
             match output((calls, clones), &mut cloner, (top, job_view, marks), files, rest.as_ref()).await {
                 Ok(Ok(())) => fs.rename(&ROOT, at, (clones, name.as_bytes()), RenameHow::NoReplace).await.map(Ok),
@@ -164,11 +165,10 @@ async fn output(
     let cloned = cloner.linked_trees((view, &files.view_path), Place { trail, path: String::new() }).await;
     if cloned.is_ok() {
         // A node that has died in an earlier attempt must not keep this one from delivering.
-        let sessions = if files.workspaces.is_some() {
-            super::rest::sessions_in_workspace(cloner.fs, job_view, marks).await?
-        } else {
-            super::rest::sessions_of(cloner.fs, job_view, marks).await?
-        };
+        let mut sessions = super::rest::sessions_of(cloner.fs, job_view, marks).await?;
+        if files.workspaces.is_some() {
+            sessions.extend(super::rest::other_sessions(cloner.fs, job_view).await?);
+        }
         let sources = cloner.sources(root);
         if cloner.fs.await_unsent(&named, &sources, Some(&sessions)).await? {
             // The clone lacks what the node has sent meanwhile.

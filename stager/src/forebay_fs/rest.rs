@@ -4,12 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
+use forebay_control::view::{CONTROL, JOBS};
 use forebay_tier::export::{ABANDONED, abandoned_value};
-use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, ShardId};
+use forebay_tier::import::Selection;
+use forebay_tier::name;
+use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, SessionId, ShardId};
 use forebay_wire::level::Level;
 use forebay_wire::meta::{FsckRead, FsckReply};
 
 use super::ROOT;
+use super::calls::Calls;
+use super::survey::Survey;
+use crate::core::OutputFiles;
 
 /// Directory entries per request.
 const PAGE: u32 = 1024;
@@ -69,7 +75,7 @@ pub(super) async fn is_abandoned(fs: &Filesystem, attr: &Attr) -> Result<bool, C
 /// The marks of an attempt, each with its node.
 async fn marks_of(fs: &Filesystem, view: InodeId, marks: &str) -> Result<Vec<(String, String)>, ClientError> {
     let mut dir = view;
-    for name in [forebay_control::view::CONTROL, "nodes", marks] {
+    for name in [CONTROL, "nodes", marks] {
         let Some(found) = unless_gone(fs.lookup(&ROOT, dir, name.as_bytes()).await)? else { return Ok(Vec::new()) };
         dir = found.ino;
     }
@@ -83,27 +89,18 @@ fn session_in(mark: &str) -> Option<u64> {
 }
 
 /// The sessions of an attempt's nodes.
-pub(super) async fn sessions_of(
-    fs: &Filesystem,
-    view: InodeId,
-    marks: &str,
-) -> Result<Vec<forebay_types::SessionId>, ClientError> {
+pub(super) async fn sessions_of(fs: &Filesystem, view: InodeId, marks: &str) -> Result<Vec<SessionId>, ClientError> {
     let marks = marks_of(fs, view, marks).await?;
-    Ok(marks.iter().filter_map(|(_, mark)| session_in(mark)).map(forebay_types::SessionId).collect())
+    Ok(marks.iter().filter_map(|(_, mark)| session_in(mark)).map(SessionId).collect())
 }
 
-/// The sessions that may have written to a job's workspace: those of all mounts, except its other attempts' nodes.
-pub(super) async fn sessions_in_workspace(
-    fs: &Filesystem,
-    view: InodeId,
-    marks: &str,
-) -> Result<Vec<forebay_types::SessionId>, ClientError> {
-    let mut sessions = sessions_of(fs, view, marks).await?;
+/// The sessions of the mounts outside a job, which may have written to its workspace.
+pub(super) async fn other_sessions(fs: &Filesystem, view: InodeId) -> Result<Vec<SessionId>, ClientError> {
     if fs.cluster().level() < Level::NEWEST {
-        return Ok(sessions);
+        return Ok(Vec::new());
     }
     let mut of_job = BTreeSet::new();
-    let control = fs.lookup(&ROOT, view, forebay_control::view::CONTROL.as_bytes()).await?.ino;
+    let control = fs.lookup(&ROOT, view, CONTROL.as_bytes()).await?.ino;
     if let Some(nodes) = unless_gone(fs.lookup(&ROOT, control, b"nodes").await)? {
         for attempt in fs.list(&ROOT, nodes.ino).await? {
             let name = String::from_utf8_lossy(&attempt.name).into_owned();
@@ -111,8 +108,36 @@ pub(super) async fn sessions_in_workspace(
         }
     }
     let mounts = fs.cluster().mounts(fs.id()).await?;
-    sessions.extend(mounts.into_iter().map(|(session, ..)| session).filter(|session| !of_job.contains(session)));
-    Ok(sessions)
+    Ok(mounts.into_iter().map(|(session, ..)| session).filter(|session| !of_job.contains(session)).collect())
+}
+
+/// The job's own nodes do not count: they have flushed, or its user has accepted what they lack.
+pub(super) async fn await_closed_files(calls: &Calls, view: &str, files: &OutputFiles) -> Result<(), ClientError> {
+    let (fs, Some(above)) = (&calls.fs, &files.workspaces) else { return Ok(()) };
+    let sessions = other_sessions(fs, fs.resolve(&ROOT, &format!("{JOBS}/{view}")).await?.ino).await?;
+    if sessions.is_empty() {
+        return Ok(());
+    }
+    let path = format!("{above}/{}", files.path);
+    let inodes_of = |survey: Survey| survey.attrs.iter().map(|attr| attr.ino).collect::<Vec<_>>();
+    let inodes = match calls.find(&path).await? {
+        Some(top) if top.kind == FileKind::Regular => {
+            Some(vec![top.ino, fs.resolve(&ROOT, name::split(&path).0).await?.ino])
+        }
+        Some(top) if top.kind == FileKind::Directory => {
+            let survey =
+                Survey::of(fs, &ROOT, top.ino, &Selection::parse(&files.include, &files.exclude)?, false).await?;
+            (!survey.has_outer_link).then(|| inodes_of(survey))
+        }
+        _ => None,
+    };
+    let workspace = calls.find(&format!("{above}/{}", files.path.split('/').next().unwrap_or_default())).await?;
+    let inodes = match (inodes, workspace) {
+        // An export follows links to anywhere in the workspace, and a missing path may be one that a node has not sent.
+        (None, Some(top)) => inodes_of(Survey::of(fs, &ROOT, top.ino, &Selection::default(), false).await?),
+        (inodes, _) => inodes.unwrap_or_default(),
+    };
+    fs.await_unsent(&files.path.replacen('/', ":", 1), &inodes, Some(&sessions)).await.map(drop)
 }
 
 /// Returns a node of an attempt that is paused, cut off or dead. A new shard leader cannot know what it has open.

@@ -12,7 +12,7 @@ use super::calls::Calls;
 use super::clone::Cloner;
 use super::survey::Survey;
 use super::{ForebayFs, ROOT, failed};
-use crate::core::Restore;
+use crate::core::{OutputFiles, Restore};
 use crate::fs::{CLONED_OUTPUTS, FsError, Located, Placement, TreeFs};
 use crate::saves::{Unfinished, Verdict};
 
@@ -232,5 +232,9 @@ impl TreeFs for ForebayFs {
 
     async fn mend(&self, from: Option<InodeId>, to: Placement<'_>, saves: &[Unfinished]) -> Result<(), FsError> {
         self.with(to.path, |calls| async move { calls.mend(from, to, saves).await }).await
+    }
+
+    async fn await_closed_files(&self, view: &str, files: &OutputFiles) -> Result<(), FsError> {
+        self.with(&files.path, |calls| async move { super::rest::await_closed_files(&calls, view, files).await }).await
     }
 }

@@ -15,7 +15,7 @@ use forebay_wire::tier::{
 
 use super::{Performer, Stop, infra, tier_user};
 use crate::access::Use;
-use crate::core::{Answer, Export, NEWEST, OLD_MARKER, Restore, START, dangling_link, user_problem};
+use crate::core::{Answer, Export, OLD_MARKER, Restore, START, UNSAVED, dangling_link, split_newest, user_problem};
 use crate::fs::StagingDirection::{In, Out};
 use crate::fs::{CLONED_VIEW, FsError, Located, Placement, hot_name, problem_of};
 use crate::saves::{Defect, Unfinished};
@@ -73,13 +73,14 @@ impl Performer {
         {
             return Err(problem.clone());
         }
+        let unsaved = self.unsaved_step(view, export.last_of.as_ref(), &user).await?;
         let mut whole = trees.generations(&at, &user).await.map_err(writing)?;
         whole.retain(|it| it.damage.is_none());
         let Some(saved) = whole.iter().find(|it| it.id == export.id) else {
             // The newest generation has the last complete save.
             let warnings = match ended {
                 Err(problem) if problem.code == OLD_MARKER => vec![problem],
-                ended => ended.map(|_| Vec::new())?,
+                ended => ended.map(|_| Vec::from_iter(unsaved))?,
             };
             let gone = || infra("E-INFRA-STORE", format!("{} lists no generation", export.uri));
             return Ok(Answer::Generation(Some(whole.first().cloned().ok_or_else(gone)?), warnings));
@@ -96,15 +97,31 @@ impl Performer {
         let clones = trees.private_directory(Some(view)).await.map_err(writing)?;
         let tree = format!("{}/{CLONED_VIEW}/{}", export.clone.unwrap_or(0), export.files.path);
         trees.keep_hot(clones, &tree, &hot_name(&export.uri), saved).await.map_err(writing)?;
-        Ok(Answer::Generation(Some(saved.clone()), Vec::from_iter(warning)))
+        Ok(Answer::Generation(Some(saved.clone()), warning.into_iter().chain(unsaved).collect()))
     }
 
-    /// Replaces [`NEWEST`] at the end of a source with the generation that it stands for.
+    /// Warns if the generation after a success lacks a step that may be the job's result.
+    async fn unsaved_step(
+        &self,
+        view: &str,
+        of: Option<&Restore>,
+        user: &TierUser,
+    ) -> Result<Option<Problem>, Problem> {
+        let Some(of) = of else { return Ok(None) };
+        let left = self.fs.trees().left_saves(view, of, user).await.map_err(writing)?;
+        let step = left.into_iter().flat_map(|it| it.unfinished).find(|it| it.defect == Defect::Unproven);
+        Ok(step.map(|Unfinished { path, reason, .. }| {
+            let text = format!("the last generation lacks {path}, because {reason}");
+            user_problem(UNSAVED, text, "if it is whole, copy it from the scratch")
+        }))
+    }
+
+    /// Replaces `gen-newest` in a source with the generation that it stands for.
     pub async fn with_generation(&self, uri: &str, user: &TierUser) -> Result<String, Problem> {
-        let (place, NEWEST) = name::split(name::trim(uri)) else { return Ok(uri.to_owned()) };
+        let Some((place, below)) = split_newest(uri) else { return Ok(uri.to_owned()) };
         let newest = self.generations(place, user).await?.into_iter().find(|it| it.damage.is_none());
         let none = || user_problem("E-CKPT-404", format!("{place} has no whole generation"), "wait for the first one");
-        Ok(Generation::prefix(place, newest.ok_or_else(none)?.number))
+        Ok(Generation::prefix(place, newest.ok_or_else(none)?.number) + below)
     }
 
     /// Warns if a run starts from nothing although its place has files.

@@ -36,8 +36,13 @@ impl Performer {
         (uid, gid): (u32, u32),
         export: Export,
     ) -> Result<Option<TaskSpec>, Problem> {
-        let Export { files, clone, uri, conflict, attempt, marker, label, id, tag, keep, meets_copy } = export;
-        let OutputFiles { workspaces, mut view_path, path, include, exclude } = files;
+        let Export { files, clone, uri, conflict, attempt, marker, label, id, tag, keep, meets_copy, .. } = export;
+        // A clone has waited already, and the mover waits for a transfer that is no job's.
+        if clone.is_none() && files.workspaces.is_some() && !view.is_empty() {
+            let waited = self.fs.trees().await_closed_files(view, &files).await;
+            waited.map_err(|error| problem_of(&error, StagingDirection::Out))?;
+        }
+        let OutputFiles { workspaces, mut view_path, path, include, exclude, .. } = files;
         let find = async {
             match (clone, &workspaces) {
                 (None, None) => self.fs.resolve(view, "").await,

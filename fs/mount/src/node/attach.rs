@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_client::ClientError;
+use forebay_client::{ClientError, Filesystem};
 use forebay_control::node::{Attach, CLUSTER_AWAY, FaultClass, NOT_READY, NodeReply};
 use forebay_types::{Cred, InodeId};
 use forebay_wire::meta::{NewNode, TreeEntry};
@@ -35,6 +35,11 @@ fn view_unknown(job: u32, reason: &str) -> NodeReply {
     tracing::error!(job, reason, "cannot check whether the job has a view");
     let text = format!("the node cannot reach the storage hosts to look up the view of job {job}: {reason}");
     NodeReply::Failed(fault(FaultClass::Infra, CLUSTER_AWAY, text))
+}
+
+/// Reads `attach.json`, which the stager replaces whenever its content changes.
+pub(super) async fn document(fs: &Filesystem, control: InodeId) -> Result<Option<Bytes>, ClientError> {
+    fs.read_named(&Cred::ROOT, control, b"attach.json", DOCUMENT_MAX_BYTES).await
 }
 
 impl Service {
@@ -70,10 +75,6 @@ impl Service {
             Err(reply) => return Ok(reply),
         };
         self.mark_attached(control, &document.marks, &asked.node).await?;
-        if !document.unmarked_checkpoints.is_empty() {
-            let attempt = self.attempt_directory(control, &document.marks).await?;
-            self.mark(attempt, &asked.node, &format!("session-{}", self.fs.session().0)).await?;
-        }
         let view = self.mountpoint.join("job").join(asked.job.to_string()).display().to_string();
         let mut env = document.env_at(&view);
         // An attempt that was requeued before any node attached it has left nothing to resume from.
@@ -92,6 +93,7 @@ impl Service {
             self.fs.spread_subdirectories(work.ino);
         }
         let paths = self.paths.attach((asked.job, asked.uid), &view, &document, &mut env).await;
+        super::reports::watch(self.fs.clone(), asked.job, &paths, Some(document.marks.clone()));
         document.mark_directories(&view, &mut env);
         if let Entry::Vacant(new) = self.jobs().attached.entry(asked.job) {
             new.insert(paths);
@@ -104,26 +106,20 @@ impl Service {
         Ok(NodeReply::Attached { view, env })
     }
 
-    /// Durably creates this node's mark. The first node of a job creates its directories with the same commit.
+    /// Durably creates this node's marks. The first node of a job creates its directories with the same commit.
     async fn mark_attached(&self, control: InodeId, marks: &str, node: &str) -> Result<(), ClientError> {
+        let own = [ATTACHED.to_owned(), format!("session-{}", self.fs.session().0)];
         if absent_is_none(self.fs.lookup(&Cred::ROOT, control, NODES.as_bytes()).await)?.is_none() {
             let attempt = TreeEntry { below: Some(0), ..TreeEntry::directory(marks, 0o755) };
-            let mark = TreeEntry::leaf(1, &format!("{node}.{ATTACHED}"), 0o644, NewNode::File);
-            if self.fs.mover().create_tree(control, vec![TreeEntry::directory(NODES, 0o755), attempt, mark]).await? {
+            let mut tree = vec![TreeEntry::directory(NODES, 0o755), attempt];
+            tree.extend(own.iter().map(|mark| TreeEntry::leaf(1, &format!("{node}.{mark}"), 0o644, NewNode::File)));
+            if self.fs.mover().create_tree(control, tree).await? {
                 return Ok(());
             }
         }
-        self.mark(self.attempt_directory(control, marks).await?, node, ATTACHED).await
-    }
-
-    async fn attempt_directory(&self, control: InodeId, marks: &str) -> Result<InodeId, ClientError> {
         let nodes = self.fs.make_dir(&Cred::ROOT, control, NODES.as_bytes(), 0o755).await?;
-        Ok(self.fs.make_dir(&Cred::ROOT, nodes.ino, marks.as_bytes(), 0o755).await?.ino)
-    }
-
-    /// Reads `attach.json`, which the stager replaces whenever its content changes.
-    async fn document(&self, control: InodeId) -> Result<Option<Bytes>, ClientError> {
-        self.fs.read_named(&Cred::ROOT, control, b"attach.json", DOCUMENT_MAX_BYTES).await
+        let attempt = self.fs.make_dir(&Cred::ROOT, nodes.ino, marks.as_bytes(), 0o755).await?.ino;
+        tokio::try_join!(self.mark(attempt, node, &own[0]), self.mark(attempt, node, &own[1])).map(drop)
     }
 
     /// Waits for the document to be ready for this attempt. Returns the reply to send if it does not become ready.
@@ -136,7 +132,7 @@ impl Service {
         loop {
             let mut until = begun + READY_WAIT.min(budget / 2);
             let mut code = NOT_READY;
-            let reason = match self.document(control).await?.map(|bytes| Document::parse(&bytes)) {
+            let reason = match document(&self.fs, control).await?.map(|bytes| Document::parse(&bytes)) {
                 None => "its view is being created".to_owned(),
                 Some(Err(error)) => format!("its attach.json cannot be read ({error})"),
                 Some(Ok(document)) => match document.judge(asked) {

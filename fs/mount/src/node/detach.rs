@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use forebay_client::{ClientError, wall_clock};
+use forebay_client::ClientError;
 use forebay_control::node::{Detach, FaultClass, NodeReply};
-use forebay_types::{ByteRange, Cred, Extent, InodeId, Location};
-use forebay_wire::meta::{DirEntry, NewContent};
+use forebay_types::{Cred, InodeId};
+use forebay_wire::meta::DirEntry;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::node::{ATTACHED, DETACHED, NODES, PATHS, Service, absent_is_none, fault, is_node_name};
+use crate::node::{ATTACHED, DETACHED, NODES, Service, absent_is_none, fault, is_node_name};
 use crate::restart::state::SavedDetach;
 use crate::takeover::{Note, notes};
 
@@ -74,17 +73,13 @@ impl Service {
     async fn store_paths(&self, attempt: InodeId, asked: &Detach) -> Result<(), ClientError> {
         let Some(job) = self.jobs().attached.get(&asked.job).cloned() else { return Ok(()) };
         let report = self.paths.of_job(&job);
-        let json = Bytes::from(serde_json::to_vec(&report).expect("a report is plain data"));
-        let size = json.len() as u64;
-        let extents = vec![Extent { range: ByteRange::new(0, size), location: Location::Inline(json) }];
-        let content = NewContent { uid: 0, gid: 0, mtime: wall_clock(), size, extents, sealed: false };
-        match self.fs.mover().import(attempt, format!("{}.{PATHS}", asked.node).as_bytes(), 0o644, content).await {
+        match super::reports::store(&self.fs, attempt, &asked.node, &report).await {
             // Counters are only information, which must not keep the job's results from being delivered.
             Err(error) if report.close_error.is_none() && report.loss.is_none() => {
                 tracing::info!(job = asked.job, %error, "cannot store the report of the job's data paths");
                 Ok(())
             }
-            stored => stored.map(drop),
+            stored => stored,
         }
     }
 

@@ -4,8 +4,8 @@
 //! [`forebay_control::node`]. [`node_call`] sends them, and [`force_unmount`] ends a mount whose daemon does not respond.
 //!
 //! The stager describes a job's view in `/job/<id>/.forebay/attach.json`. Next to it, each node creates the empty file
-//! `nodes/<marks>/<node>.attached`, and then `.detached` once everything it wrote is durable. For a checkpoint without a
-//! marker it adds `.session-<id>`, by which the stager notices that the node has fallen silent.
+//! `nodes/<marks>/<node>.attached`, and then `.detached` once everything it wrote is durable. By `.session-<id>` the stager
+//! notices that the node has fallen silent, and from the [`reports`] it learns of failed calls.
 //!
 //! Invariants:
 //!
@@ -20,6 +20,7 @@ mod detach;
 mod document;
 pub(crate) mod force;
 mod recall;
+mod reports;
 mod running;
 mod server;
 

@@ -23,7 +23,11 @@ impl NodeServer {
     pub fn start(listener: Listener, service: Service, jobs: Option<SavedJobs>) -> Self {
         let (listener, service) = (Arc::new(listener), Arc::new(service));
         if let Some(SavedJobs { attached, flushing, .. }) = jobs {
-            service.jobs().attached.extend(attached.into_iter().map(|job| (job.job, service.paths.restore_job(job))));
+            for saved in attached {
+                let (job, paths) = (saved.job, service.paths.restore_job(saved));
+                super::reports::watch(service.fs.clone(), job, &paths, None);
+                service.jobs().attached.insert(job, paths);
+            }
             flushing.into_iter().for_each(|ended| service.clone().keep_flushing(ended));
         }
         Self { task: tokio::spawn(listener.clone().serve(service.clone())), listener, service }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::confirmation::Confirmation;
 use super::plan::user_problem;
-use super::stage_out::NO_PATH;
+use super::stage_out::{INCOMPLETE, NO_PATH};
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{InputRecord, Stage};
 use crate::core::{Core, Ending, Millis, Occasion, OutputRecord, OutputState, Record, Rest, Restore, Slot};
@@ -21,11 +21,9 @@ pub const NOT_AT_REST: &str = "E-CKPT-BUSY";
 /// The code of a save that no new marker has completed.
 pub const OLD_MARKER: &str = "W-CKPT-MARKER";
 /// The code of a job that has taken no generation for two intervals, or none of its last save.
-const UNSAVED: &str = "W-CKPT-UNSAVED";
+pub const UNSAVED: &str = "W-CKPT-UNSAVED";
 /// The code of a job that starts with less than its user may expect.
 pub const START: &str = "W-CKPT-START";
-/// The last component of a source that stands for a checkpoint's newest whole generation.
-pub const NEWEST: &str = "gen-newest";
 /// Has a directory for each user, and in that one for each place, through which jobs reach their checkpoints.
 pub const CHECKPOINTS: &str = "/.forebay/checkpoints";
 /// How soon a periodic generation is tried again after that, and how long at least that is no failure.
@@ -66,17 +64,27 @@ pub fn place_name(uri: &str) -> String {
     blake3::hash(name::trim(uri).as_bytes()).to_hex()[..16].to_owned()
 }
 
+/// Splits a source at the component `gen-newest`, which stands for a checkpoint's newest whole generation.
+#[must_use]
+pub fn split_newest(uri: &str) -> Option<(&str, &str)> {
+    uri.split_once("/gen-newest/").or_else(|| Some((uri.strip_suffix("/gen-newest")?, "")))
+}
+
 impl InputRecord {
-    /// Replaces [`NEWEST`] with the generation that the probe has found.
+    /// Replaces `gen-newest` with the generation that the probe has found.
     pub(super) fn pin_generation(&mut self) {
-        if let ((place, NEWEST), Some(probed)) = (name::split(name::trim(&self.uri)), &self.probed) {
-            (self.uri, self.is_newest) = (format!("{place}/{}/", name::split(name::trim(&probed.prefix)).1), true);
+        if let (Some((place, below)), Some(probed)) = (split_newest(&self.uri), &self.probed)
+            && let Some(generation) =
+                name::trim(&probed.prefix).rsplit('/').nth(name::trim(below).split_terminator('/').count())
+        {
+            let pinned = format!("{place}/{generation}/{below}");
+            self.unpinned_uri = Some(std::mem::replace(&mut self.uri, pinned));
         }
     }
 
     pub(super) fn unpin_generation(&mut self) {
-        if std::mem::take(&mut self.is_newest) {
-            self.uri = format!("{}/{NEWEST}/", name::split(name::trim(&self.uri)).0);
+        if let Some(uri) = self.unpinned_uri.take() {
+            self.uri = uri;
         }
     }
 }
@@ -177,9 +185,10 @@ impl Record {
     }
 
     /// Whether the scratch of a job that has succeeded has the only copy of its final state.
-    pub(super) fn lacks_last_generation(&self) -> bool {
+    pub(in crate::core) fn lacks_last_generation(&self) -> bool {
         let has_failed = |it: &OutputRecord| it.checkpoint.is_some() && it.state == OutputState::Dropped;
-        self.run.ending == Some(Ending::Success) && self.outputs.iter().any(has_failed)
+        let lacks_step = self.warnings.iter().any(|warning| warning.code == UNSAVED);
+        self.run.ending == Some(Ending::Success) && (lacks_step || self.outputs.iter().any(has_failed))
     }
 
     pub(super) fn forget_restores(&mut self) {
@@ -219,9 +228,10 @@ impl Record {
         (copy.state, copy.committed, copy.problem) = (OutputState::Committed, Some((saved.files, saved.bytes)), None);
         copy.checkpoint.iter_mut().for_each(|checkpoint| checkpoint.saved = Some(saved.number));
         self.line_of(index).into_iter().for_each(|line| line.from = None);
-        self.warnings.retain(|old| {
-            ![OLD_MARKER, UNSAVED].contains(&old.code.as_str()) && warnings.iter().all(|new| new.code != old.code)
-        });
+        // After the job's end, no later save makes up for one that is lacking, which may be another line's.
+        let obsolete: &[&str] = if self.run.ending.is_some() { &[OLD_MARKER] } else { &[OLD_MARKER, UNSAVED] };
+        self.warnings
+            .retain(|old| !obsolete.contains(&old.code.as_str()) && warnings.iter().all(|new| new.code != old.code));
         self.warnings.extend(warnings);
         self.supersede_copies(index);
     }
@@ -318,7 +328,7 @@ impl Reconciler<'_> {
             record.put_copy(index, copy, false, Confirmation::Stored, self.now);
             if !is_stored {
                 let problem = user_problem(
-                    "E-OUT-INCOMPLETE",
+                    INCOMPLETE,
                     "no last generation was taken, because a node has not stored all its data",
                     "submit the job again",
                 );

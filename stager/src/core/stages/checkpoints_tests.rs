@@ -38,6 +38,32 @@ fn every_ending_takes_a_last_generation() {
 }
 
 #[test]
+fn two_intervals_without_a_save_are_told_by_comment_and_mail() {
+    let mut world = running("every=100s");
+    let told = |world: &World| {
+        let mailed = &world.core.find(7).unwrap().user.told[crate::core::Channel::Mail as usize];
+        [mailed.contains(super::UNSAVED), world.comment(7).contains(super::UNSAVED)]
+    };
+    world.nothing_written = true;
+    pass(&mut world, 190);
+    assert_eq!(told(&world), [false; 2]);
+    pass(&mut world, 60);
+    assert_eq!(told(&world), [true; 2]);
+}
+
+#[test]
+fn another_generation_does_not_hide_that_the_last_one_lacks_a_step() {
+    let mut world = running("");
+    world.end(7, SlurmState::Completed);
+    pass(&mut world, 5);
+    let mut record = world.core.find(7).unwrap().clone();
+    for warnings in [vec![super::user_problem(super::UNSAVED, "it lacks a step", "copy it")], Vec::new()] {
+        record.saved(1, &Default::default(), warnings);
+        assert!(record.lacks_last_generation());
+    }
+}
+
+#[test]
 fn a_periodic_clone_of_a_job_that_was_just_killed_is_not_published() {
     let mut world = running("every=60s");
     pass(&mut world, 100);

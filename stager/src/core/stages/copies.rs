@@ -4,7 +4,9 @@
 //! exported and removed. Each copy is one more output of the record, so it is retried, parked and reported like the
 //! others. Outputs to the same place are exported in the order in which they were taken.
 
-use forebay_control::node::FaultClass;
+use std::collections::BTreeMap;
+
+use forebay_control::node::{FaultClass, PathReport};
 use forebay_control::stager::{OutRequest, OutputStatus, Problem, Refusal};
 use forebay_directive::{Conflict, Output, Scratch, ScratchPath, Uri, ValueError, When};
 use serde::{Deserialize, Serialize};
@@ -18,7 +20,7 @@ use crate::core::record::{OutputRecord, OutputState, Record, Stage};
 use crate::core::stages::checkpoints::BUSY_RETRY_MS;
 use crate::core::stages::confirmation::Confirmation;
 use crate::core::stages::plan::substitutions;
-use crate::core::stages::stage_out::NO_PATH;
+use crate::core::stages::stage_out::{INCOMPLETE, NO_PATH, failed_call, lost_work};
 use crate::core::user::status;
 use crate::core::{Core, WorkspaceRecord};
 
@@ -50,6 +52,9 @@ pub struct CopyRecord {
     /// How often a newer copy has had it tried again.
     #[serde(default)]
     pub tries: u32,
+    /// Why its clone is refused once it is confirmed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub doubt: Option<Problem>,
 }
 
 /// The state of a copy's clone.
@@ -272,6 +277,7 @@ impl Record {
             token: String::new(),
             is_overtaken: false,
             tries: 0,
+            doubt: None,
         });
         output.state = OutputState::Selected;
         self.retries.retain(|retry| retry.slot.output() != Some(index as u32));
@@ -284,8 +290,9 @@ impl Record {
     /// Tries the parked copies to a place again, before `newer` goes there. They may have files that it lacks.
     pub(super) fn resume_parked_copies(&mut self, newer: &OutputRecord) {
         for older in self.outputs.iter_mut().filter(|it| it.has_undelivered_files() && it.has_place_of(newer)) {
-            let is_cancelled = older.problem.as_ref().is_some_and(|problem| problem.code == "E-OUT-CANCELLED");
-            if let Some(copy) = older.copy.as_mut().filter(|copy| !copy.is_overtaken && !is_cancelled) {
+            let needs_user =
+                older.problem.as_ref().is_some_and(|it| ["E-OUT-CANCELLED", INCOMPLETE].contains(&&*it.code));
+            if let Some(copy) = older.copy.as_mut().filter(|copy| !copy.is_overtaken && !needs_user) {
                 // The task of the last try would only repeat its result.
                 copy.tries += 1;
                 (older.state, older.problem) = (OutputState::Selected, None);
@@ -394,6 +401,7 @@ impl Reconciler<'_> {
             if self.record.outputs[index].state == OutputState::Selected {
                 self.confirm(index);
             }
+            self.refuse_if_in_doubt(index);
             self.skip_if_cancelled(index);
             self.copy_if_due(index);
         }
@@ -408,6 +416,19 @@ impl Reconciler<'_> {
             if output.copy.is_some() && output.state == OutputState::Selected {
                 self.want_export(index);
             }
+        }
+    }
+
+    /// The clone stays, so that a retry delivers the files as they were.
+    fn refuse_if_in_doubt(&mut self, index: usize) {
+        let OutputRecord { state: OutputState::Selected, copy: Some(copy), .. } = &mut self.record.outputs[index]
+        else {
+            return;
+        };
+        if copy.confirmation == Confirmation::Stored
+            && let Some(problem) = copy.doubt.take()
+        {
+            self.output_refused(index as u32, problem);
         }
     }
 
@@ -436,7 +457,8 @@ impl Reconciler<'_> {
         let goes_first = |other: &OutputRecord| {
             other.state == OutputState::Selected && other.serial() < output.serial() && overlap(&other.uri, &output.uri)
         };
-        if !output.is_unconfirmed() && !self.record.outputs.iter().any(goes_first) {
+        let is_in_doubt = output.copy.as_ref().is_some_and(|copy| copy.doubt.is_some());
+        if !output.is_unconfirmed() && !is_in_doubt && !self.record.outputs.iter().any(goes_first) {
             self.want(Slot::Export(index as u32));
         }
     }
@@ -490,6 +512,17 @@ impl Reconciler<'_> {
             Confirmation::Stored
         };
         self.record.put_copy(index, copy, true, confirmation, self.now);
+    }
+
+    /// A checkpoint's saves are judged by their files instead, so that a trainer can save again after a full scratch.
+    pub(in crate::core) fn cloned(&mut self, index: u32, reports: &BTreeMap<String, PathReport>) {
+        let doubt = lost_work(reports).or_else(|| failed_call(reports, &self.record.marks()));
+        if let Some(OutputRecord { copy: Some(copy), checkpoint: None, .. }) =
+            self.record.outputs.get_mut(index as usize)
+        {
+            copy.doubt = doubt;
+        }
+        self.set_clone(index, CloneState::Made);
     }
 
     pub(in crate::core) fn set_clone(&mut self, index: u32, state: CloneState) {

@@ -157,3 +157,24 @@ fn jobs_that_overwrite_one_place_take_turns() {
         assert_eq!(world.copied.len(), 2);
     }
 }
+
+#[test]
+fn no_copy_is_delivered_after_a_failed_call_or_lost_work_until_its_user_retries() {
+    let error = Some("input/output error".to_owned());
+    for (close_error, loss) in [(error.clone(), None), (None, error)] {
+        let mut world = running("#FOREBAY scratch\n#FOREBAY out work:log/ s3://b/log/ every=2m\n");
+        world.paths.insert("0".into(), PathReport { close_error, loss, ..PathReport::default() });
+        let key = world.core.find(JOB).unwrap().key.clone();
+        for _ in 0..2 {
+            let (path, destination) = ("work:f".into(), "s3://b/f/".into());
+            world.input(Input::Copy(key.clone(), OutRequest { job: JOB, path, destination, ..OutRequest::default() }));
+            world.settle();
+        }
+        world.restart();
+        world.settle();
+        assert!(world.copied.is_empty() && world.comment(JOB).contains(INCOMPLETE), "{}", world.comment(JOB));
+        world.input(Input::Retry(key));
+        world.settle();
+        assert_eq!(world.copied.len(), 2);
+    }
+}

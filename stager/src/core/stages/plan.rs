@@ -89,7 +89,7 @@ fn inputs(directives: &Directives, with: &Substitutions, lazy: bool) -> Result<V
         Ok(InputRecord {
             name: input.name.clone(),
             uri: place.to_string(),
-            is_newest: false,
+            unpinned_uri: None,
             include: input.include.clone(),
             exclude: input.exclude.clone(),
             wait_hot: !lazy && input.ready != Ready::Nothing && !input.source.is_snapshot(),

@@ -4,6 +4,9 @@
 //! `$FOREBAY_OUT` holds nothing that no output names. That last check runs as one more output at the end of the list,
 //! so that it is retried, parked and reported like the others; it leaves the list once it finds nothing.
 
+use std::collections::BTreeMap;
+
+use forebay_control::node::PathReport;
 use forebay_control::stager::Problem;
 use forebay_directive::{Conflict, Output, When};
 
@@ -16,6 +19,25 @@ use crate::core::stages::plan::user_problem;
 
 /// Error code for an output whose path does not exist.
 pub const NO_PATH: &str = "E-OUT-NOPATH";
+/// Error code for files that only their user can vouch for.
+pub(super) const INCOMPLETE: &str = "E-OUT-INCOMPLETE";
+
+fn incomplete(cause: String) -> Problem {
+    let text = format!("a file may be wrong or cut short, because {cause}");
+    user_problem(INCOMPLETE, text, "check the files in the scratch; a retry delivers them as they are")
+}
+
+/// The failed call that the nodes have reported for the attempt with these marks.
+pub(super) fn failed_call(reports: &BTreeMap<String, PathReport>, marks: &str) -> Option<Problem> {
+    let error = reports.get(marks)?.close_error.as_ref()?;
+    Some(incomplete(format!("a read, a write or a close failed in the job: {error}")))
+}
+
+/// The lost work of any attempt, because a later one builds on it.
+pub(super) fn lost_work(reports: &BTreeMap<String, PathReport>) -> Option<Problem> {
+    let paths = reports.values().find_map(|report| report.loss.as_ref())?;
+    Some(incomplete(format!("a node has lost the job's changes to {paths}")))
+}
 
 /// Whether an output with this `when` is exported after this ending.
 #[must_use]
@@ -75,29 +97,14 @@ impl Reconciler<'_> {
         let has_view = self.record.view.exists;
         self.record.stage_out.drop_box_checked = false;
         self.record.user.discarded = None;
-        let close_error =
-            self.record.run.paths.get(&self.record.marks()).and_then(|report| report.close_error.as_ref());
+        let cut = failed_call(&self.record.run.paths, &self.record.marks());
         let unflushed = self.record.run.nodes.iter().find(|node| !node.detached);
-        let cause =
-            close_error.map(|error| format!("a read, a write or a close failed in the job: {error}")).or_else(|| {
-                unflushed.map(|it| format!("node {} has not flushed its data, or has lost its client", it.node))
-            });
-        // A later attempt builds on what an earlier one has lost. Parking at a requeue would keep it from starting.
-        let loss = self
-            .record
-            .run
-            .paths
-            .values()
-            .find_map(|report| report.loss.as_ref())
-            .filter(|_| ending != Ending::Requeue);
-        let loss = loss.map(|paths| format!("a node has lost the job's changes to {paths}"));
-        let problem = |cause: String| {
-            let text = format!("a file may be wrong or cut short, because {cause}");
-            user_problem("E-OUT-INCOMPLETE", text, "check the files in the scratch; a retry delivers them as they are")
-        };
+        let unflushed = unflushed
+            .map(|it| incomplete(format!("node {} has not flushed its data, or has lost its client", it.node)));
+        // Parking at a requeue would keep the next attempt from starting.
+        let loss = lost_work(&self.record.run.paths).filter(|_| ending != Ending::Requeue);
         // A job that has failed still delivers its logs and partial results, unless they would replace whole ones.
-        let cut = cause.clone().filter(|_| close_error.is_some()).map(problem);
-        let incomplete = loss.or(cause.filter(|_| ending == Ending::Success)).map(problem);
+        let doubt = loss.or(cut.clone().or(unflushed).filter(|_| ending == Ending::Success));
         let copied: Vec<u32> = self.record.outputs.iter().filter_map(|it| it.copy.as_ref()?.line).collect();
         for (line, output) in (0..).zip(&mut self.record.outputs).filter(|(_, output)| output.copy.is_none()) {
             let chosen =
@@ -105,7 +112,7 @@ impl Reconciler<'_> {
             output.state = if chosen { OutputState::Selected } else { OutputState::Skipped };
             let replaces =
                 copied.contains(&line) || output.conflict == Conflict::Overwrite || ending == Ending::Requeue;
-            if chosen && let Some(problem) = incomplete.as_ref().or(cut.as_ref().filter(|_| replaces)) {
+            if chosen && let Some(problem) = doubt.as_ref().or(cut.as_ref().filter(|_| replaces)) {
                 let parks = output.required && ending != Ending::Requeue;
                 output.state = if parks { OutputState::Parked } else { OutputState::Dropped };
                 output.problem = Some(problem.clone());

@@ -73,10 +73,11 @@ fn trouble(record: &Record) -> Option<(&'static str, &str)> {
         let outputs = record.outputs.iter().filter(|output| output.state == state);
         outputs.filter_map(|output| output.problem.as_ref()).map(|problem| problem.code.as_str()).next()
     };
+    let unsaved = record.unsaved().map(|warning| ("checkpoint not saved", warning.code.as_str()));
     let found = match record.phase() {
         JobPhase::Running => match record.copy_problem() {
             Some(problem) => Some(("copy failed", problem.code.as_str())),
-            None => record.unsaved().map(|warning| ("checkpoint not saved", warning.code.as_str())),
+            None => unsaved,
         },
         JobPhase::WaitUser => record.blocked.as_ref().map(|problem| ("inputs not staged", problem.code.as_str())),
         JobPhase::Parked => code_of(OutputState::Parked).map(|code| ("output parked", code)),
@@ -86,7 +87,10 @@ fn trouble(record: &Record) -> Option<(&'static str, &str)> {
         JobPhase::Closed if let Some(problem) = &record.stage_in.cancelled_for => {
             Some(("inputs not staged", problem.code.as_str()))
         }
-        JobPhase::Done | JobPhase::Closed => code_of(OutputState::Dropped).map(|code| ("output failed", code)),
+        JobPhase::Done | JobPhase::Closed => match code_of(OutputState::Dropped) {
+            Some(code) => Some(("output failed", code)),
+            None => unsaved.filter(|_| record.lacks_last_generation()),
+        },
         _ => None,
     };
     found.or_else(|| record.dangling_link().map(|_| ("link dangles", status::LINK)))

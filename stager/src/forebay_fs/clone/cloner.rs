@@ -16,6 +16,7 @@ use forebay_wire::view_path::{Entry, Resolver, Step, Target, Trail};
 use forebay_wire::xattr;
 use futures::{StreamExt, TryStreamExt, stream};
 
+use crate::core::OutputFiles;
 use crate::forebay_fs::ROOT;
 use crate::forebay_fs::rest::{Names, being_written, is_abandoned, is_cut, unless_gone};
 
@@ -33,6 +34,8 @@ pub(in crate::forebay_fs) struct Cloner<'a> {
     pub(super) user: Cred,
     /// Whether the source is a job's, which may change it meanwhile.
     is_output: bool,
+    /// Where the job sees its output.
+    pub(super) output: OutputFiles,
     /// Whether the clone of a file that is open for writing is marked as unfinished.
     pub(super) marks_open_files: bool,
     /// Paths in the export that the clone lacks altogether.
@@ -74,6 +77,7 @@ impl<'a> Cloner<'a> {
             fs,
             user,
             is_output: true,
+            output: OutputFiles::default(),
             marks_open_files: false,
             left_out: HashSet::new(),
             shared_mode: 0,
@@ -91,17 +95,8 @@ impl<'a> Cloner<'a> {
         to: (InodeId, &[u8]),
         shared_mode: u16,
     ) -> Result<InodeId, ClientError> {
-        let cloner = Self {
-            fs,
-            user,
-            is_output: false,
-            marks_open_files: false,
-            left_out: HashSet::new(),
-            shared_mode,
-            selection: Selection::default(),
-            directories: Mutex::default(),
-            sources: Mutex::default(),
-        };
+        let of_output = Self::of_output(fs, user, (from, from), Selection::default());
+        let cloner = Self { is_output: false, shared_mode, directories: Mutex::default(), ..of_output };
         cloner.entry(fs.getattr(from).await?, to, "", true).await?;
         cloner.tree(Place { trail: vec![(Vec::new(), from)], path: String::new() }, &mut HashSet::new()).await?;
         cloner.describe_directories().await?;
@@ -144,7 +139,7 @@ impl<'a> Cloner<'a> {
             self.entry(attr, (to, &name), shown, true).await?;
             resolver.found(match attr.kind {
                 FileKind::Directory => Entry::Directory(attr.ino),
-                FileKind::Symlink => Entry::Symlink(self.fs.readlink(&ROOT, attr.ino).await?.into()),
+                FileKind::Symlink => Entry::Symlink(self.target_of(attr.ino).await?.into()),
                 _ => Entry::File(attr.ino),
             });
         }
@@ -177,12 +172,24 @@ impl<'a> Cloner<'a> {
         self.describe_directories().await
     }
 
+    /// The text of a link, by the view's own path. An export takes any other for a place outside the job.
+    async fn target_of(&self, link: InodeId) -> Result<Bytes, ClientError> {
+        let target = self.fs.readlink(&ROOT, link).await?;
+        let in_view =
+            |(alias, own): &(String, String)| Some([own.as_bytes(), target.strip_prefix(alias.as_bytes())?].concat());
+        let in_view = self.output.aliases.iter().find_map(in_view);
+        Ok(in_view.map_or(target, Bytes::from))
+    }
+
     async fn leads_to_left_out(&self, path: &str, link: InodeId) -> Result<bool, ClientError> {
         if self.left_out.is_empty() {
             return Ok(false);
         }
-        let target = unless_gone(self.fs.readlink(&ROOT, link).await)?.unwrap_or_default();
-        let target = forebay_tier::link::lexical(path, &String::from_utf8_lossy(&target)).unwrap_or_default();
+        let target = unless_gone(self.target_of(link).await)?.unwrap_or_default();
+        let (target, OutputFiles { view_path, path: top, .. }) = (String::from_utf8_lossy(&target), &self.output);
+        let (path, target) =
+            target.strip_prefix(&format!("{view_path}/{top}/")).map_or((path, &*target), |it| ("", it));
+        let target = forebay_tier::link::lexical(path, target).unwrap_or_default();
         Ok(name::with_parents(&target).any(|part| self.left_out.contains(part)))
     }
 
@@ -267,7 +274,7 @@ impl<'a> Cloner<'a> {
                 };
             }
             FileKind::Regular if is_taken => return self.file(from, (dir, name), shown).await,
-            FileKind::Symlink => NewNode::Symlink(self.fs.readlink(&ROOT, from.ino).await?),
+            FileKind::Symlink => NewNode::Symlink(self.target_of(from.ino).await?),
             _ if self.is_output => NewNode::Fifo,
             _ => return Ok(()),
         };

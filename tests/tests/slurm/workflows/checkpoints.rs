@@ -136,21 +136,24 @@ k=$(printf '#FOREBAY checkpoint work:ckpt/ %s/run/\ntrue\n' $U | submit alice); 
 const EACH_SAVE_IS_JUDGED_AND_RUNS_HAVE_A_HISTORY: &str = r#"
 save='save() { mkdir -p s-$1; for f in model core 1.end; do echo $1 >s-$1/$f; done; }; cd $FOREBAY_CHECKPOINT'
 job() { printf '#FOREBAY checkpoint work:c/ %s marker=*.end exclude=core %s\n%s; %s\n' $U/$1/ "$2" "$save" "$3" | submit alice; }
-j=$(job run '' 'save 10; forebay job checkpoint; save 20; mkdir s-30; ln -s s-30 next; echo 30 >s-30/model; kill -9 $$')
-k=$(job run '' 'rm -f next; ls -d * */core 2>&- | xargs; save 80; mkdir runs; echo loss >runs/events'); delivers $k
+j=$(job run '' 'save 10; forebay job checkpoint; save 20; mkdir s-30; ln -s s-30 next; ln -s $FOREBAY_CHECKPOINT/s-30 far; echo 30 >s-30/model; kill -9 $$')
+k=$(job run '' 'rm -f next far; ls -d * */core 2>&- | xargs; save 80; mkdir runs; echo loss >runs/events; ln -s $FOREBAY_CHECKPOINT/s-80 runs/last'); delivers $k
+! says W-OUT-LINK forebay job status $k || fail "the link is warned of"; same "$(readlink run/gen-000003/runs/last)" ../s-80
 same "$(<$k.log)" 's-10 s-20'; same "$(ls run/gen-000003 | grep -v ^_ | xargs)" 'runs s-10 s-20 s-80'
 mkdir old; echo 5 >old/model
 fork=$(job fork from=$U/run/gen-000001/ 'echo *; save 11'); again=$(job fork from=$U/run/ 'echo *'); own=$(job own from=$U/old/ 'cat model; save 6')
-look=$(printf '#FOREBAY in %s/run/gen-newest/ as=new\ncat $FOREBAY_IN_NEW/s-80/model\n' $U | submit alice)
+look=$(printf '#FOREBAY in %s/run/gen-newest/ as=new\n#FOREBAY in %s/run/gen-newest/s-20/ as=part\ncat $FOREBAY_IN_NEW/s-80/model $FOREBAY_IN_PART/model\n' $U $U | submit alice)
 for j in $again $own $look; do delivers $j; done
-same "$(cat $fork.log $again.log $own.log $look.log | xargs)" 's-10 s-10 s-11 5 80'
+same "$(cat $fork.log $again.log $own.log $look.log | xargs)" 's-10 s-10 s-11 5 80 20'
 "#;
 
 const A_SCRIPT_THAT_HIDES_A_FAILURE_AND_A_LINK_AS_MARKER: &str = r#"
 job() { printf '#FOREBAY checkpoint work:c/ %s %s\ncd $FOREBAY_CHECKPOINT; %s\n' $U/$1/ "$2" "$3" | submit alice; }
 j=$(job trainer '' 'mkdir checkpoint-{1,2}; echo x >checkpoint-1/trainer_state.json; sleep 1; echo x >checkpoint-2/model')
 k=$(job trainer '' ls); j=$(job link marker=latest 'echo 1 >a; echo 1 >b; sync a b; ln -s a latest; exit 1')
+half=$(job plain '' 'mkdir step-{1,2}; touch step-1/{a,b} step-2/a')
 delivers $k; same "$(<$k.log)" checkpoint-1; appears link/gen-000001/b
+reaches $half DONE; says 'W-CKPT-UNSAVED.*step-2' forebay job status $half; test -e plain/gen-000001/step-1/b -a ! -e plain/gen-000001/step-2
 "#;
 
 const A_FIRST_RUN_IS_NOT_SAID_TO_RESUME: &str = r#"

@@ -55,7 +55,8 @@ j=$(submit alice <<END
 #FOREBAY scratch capacity=7.5M
 cd \$FOREBAY_WORK; head -c 2M /dev/urandom >model; forebay job out model $U/ckpt/
 head -c 200M /dev/urandom >model || true; forebay job out model $U/ckpt/ 2>&1 | grep 'is cut short'
-test \$(stat -c %s $D/ckpt/model) = $((2 << 20)); echo whole >model; forebay job out model $U/ckpt/
+echo whole >model; forebay job out model $U/ckpt/ 2>&1 | grep E-OUT-INCOMPLETE
+test \$(stat -c %s $D/ckpt/model) = $((2 << 20)); forebay job retry \$SLURM_JOB_ID; until cmp -s model $D/ckpt/model; do sleep 0.2; done
 END
 )
 completes $j; same "$(<ckpt/model)" whole
@@ -143,9 +144,10 @@ j=$(submit alice <<END
 #FOREBAY scratch
 #FOREBAY out work: $U/out/
 $reader $M/replaced/f | wc -c >\$FOREBAY_WORK/bytes
+forebay job out work:bytes $U/early/ --async
 END
 )
-completes $j; refused E-OUT-INCOMPLETE forebay job wait $j --for out; test ! -e out/bytes; forebay job discard $j
+completes $j; refused E-OUT-INCOMPLETE forebay job wait $j --for out; test ! -e out/bytes -a ! -e early/bytes; forebay job discard $j
 done
 "#;
 
