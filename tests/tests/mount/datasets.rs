@@ -70,6 +70,7 @@ fn a_job_reads_a_frozen_dataset_without_requests_and_cannot_change_it() {
     assert_eq!([&env["FOREBAY_IN_SET"], &env["FOREBAY_IN_OLD"]], [SET, "/mnt/forebay/job/7/in/old/"]);
     a_cold_pass_is_batched_and_a_cached_pass_sends_no_requests(&at);
     both_paths_show_the_same_tree(&at);
+    a_lock_excludes_other_nodes_and_the_main_mount(&at);
     the_owner_runs_programs_and_changes_nothing(&at);
     other_users_and_other_files_are_out_of_reach(&at);
 
@@ -106,6 +107,19 @@ fn both_paths_show_the_same_tree(at: &Mounted) {
 print(mmap.mmap(f.fileno(), 0, prot=mmap.PROT_READ)[99_995:].decode())";
     assert_eq!(alice(at, &format!("python3 -c '{mapped}' {SET}/medium.bin")), "56789\n");
     assert_eq!(alice(at, &format!("dd if={SET}/medium.bin iflag=direct bs=64k status=none | wc -c")).trim(), "100000");
+}
+
+fn a_lock_excludes_other_nodes_and_the_main_mount(at: &Mounted) {
+    const LOCKED: &str = "/run/lab/shared/locked";
+    let hold = format!("exec 9<{SET}/run.sh; flock 9; touch {LOCKED}; while [ -e {LOCKED} ]; do sleep 0.1; done");
+    let (node, signal) = (at.client(0), at.lab.shared().join("locked"));
+    let _holder = node.command("/bin/bash").args(["-euc", &hold]).spawn(&node.log_path("holder")).unwrap();
+    alice(at, &format!("until [ -e {LOCKED} ]; do sleep 0.1; done"));
+    for path in [SET, OLD_PATH] {
+        assert_eq!(alice(at, &format!("flock -sn {path}/run.sh true || echo $?")), "1\n", "{path}");
+    }
+    std::fs::remove_file(signal).unwrap();
+    alice(at, &format!("flock {SET}/run.sh true"));
 }
 
 fn the_owner_runs_programs_and_changes_nothing(at: &Mounted) {

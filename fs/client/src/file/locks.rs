@@ -482,18 +482,19 @@ impl Filesystem {
         self.shards.release_locks((ino, owner), LockCall::Unlock { ino, span }).await
     }
 
-    /// On the last close of a handle, releases the locks taken through it and the `flock` lock of the given owner. See
-    /// [`Self::unlock`].
+    /// On the last close of a handle, releases the locks taken through it, after the earlier releases of its `flock`
+    /// owner. That owner may have a lock through another handle by now: the kernel derives it from an address, which
+    /// the next open file can get. See [`Self::unlock`].
     pub async fn close_locks(&self, ino: InodeId, handle: u64, flock: Option<u64>) -> Result<(), ClientError> {
         self.until_merged(ino).await;
         let close = |held: &mut HeldLocks| {
             self.shards.locks.fences.lift(ino, handle);
-            held.close(ino, handle, flock)
+            held.close(ino, handle, None)
         };
         if !self.shards.change_locks(ino, close) {
             return Ok(());
         }
-        self.shards.release_locks((ino, flock.unwrap_or(handle)), LockCall::Close { ino, handle, flock }).await
+        self.shards.release_locks((ino, flock.unwrap_or(handle)), LockCall::Close { ino, handle, flock: None }).await
     }
 
     /// Whether this node holds a lock on the file.

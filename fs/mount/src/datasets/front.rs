@@ -1,8 +1,8 @@
 //! Answers the kernel's requests on the dataset mount.
 //!
-//! The kernel checks permissions (`default_permissions`) and keeps locks, which are therefore local to the node. Frozen
-//! inodes are shown as writable by their owner, so that copies of them are. What refuses a write is the OPEN request,
-//! or the kernel if the mount is read-only.
+//! The kernel checks permissions (`default_permissions`). Frozen inodes are shown as writable by their owner, so that
+//! copies of them are. What refuses a write is the OPEN request, or the kernel if the mount is read-only. It also keeps
+//! that mount's locks, because it reports no close there that would end them.
 //!
 //! On the outer mount, the kernel refreshes a file's attributes at the first `stat` after it has read data from the
 //! daemon, and the index answers that. Any other GETATTR of a file without an execute bit goes to the shard: the kernel
@@ -17,8 +17,8 @@ use bytes::Bytes;
 use forebay_client::{ClientError, Filesystem};
 use forebay_fuse::abi::codes::opened;
 use forebay_fuse::abi::{
-    self, Entry, Handle, IoctlRequest, Listing, LockOwner, NodeId, Opened, ReadRequest, Reply, SetAttr, SizedValue,
-    StatFs, WriteRequest,
+    self, Entry, Handle, IoctlRequest, Listing, LockOwner, LockRequest, NodeId, Opened, ReadRequest, Reply, SetAttr,
+    SizedValue, StatFs, WriteRequest,
 };
 use forebay_fuse::{Context, Errno};
 use forebay_types::{Attr, ByteRange, Cred, FileKind, InodeId, limits};
@@ -31,8 +31,8 @@ use crate::datasets::files::{Files, lacks_execute};
 use crate::datasets::index::{FROZEN_TTL, is_settled};
 use crate::datasets::paths::{Place, Places, READ_ONLY};
 use crate::export_rule::{Gate, Nodes};
-use crate::fuse::Channels;
 use crate::fuse::convert::{self, inode};
+use crate::fuse::{Channels, FrozenLocks, FuseSession, answer};
 use crate::restart::state::SavedPlaces;
 
 /// How long the kernel caches what can change: ordinary inodes, the names of datasets, and missing names.
@@ -65,8 +65,9 @@ pub(super) struct Front {
     files: Arc<Files>,
     traffic: Arc<Traffic>,
     channels: Arc<Channels>,
+    locks: FrozenLocks,
     /// Whether this is the read-only mount, which needs no OPEN.
-    is_read_only: bool,
+    pub is_read_only: bool,
     places: Mutex<Places>,
     pages: Mutex<HashMap<u64, Page>>,
     /// Requests that read, look up, open or close.
@@ -77,16 +78,16 @@ impl Front {
     pub fn new(
         (fs, source): (Filesystem, &crate::MountSource),
         files: Arc<Files>,
-        traffic: Arc<Traffic>,
-        channels: Arc<Channels>,
+        main: &FuseSession,
         is_read_only: bool,
     ) -> Self {
         Self {
             gate: Gate::new(fs.clone(), source),
             fs,
             files,
-            traffic,
-            channels,
+            traffic: main.traffic.clone(),
+            channels: main.channels.clone(),
+            locks: main.frozen_locks(),
             is_read_only,
             places: Mutex::new(Places::new(is_read_only)),
             pages: Mutex::default(),
@@ -320,7 +321,7 @@ impl forebay_fuse::Filesystem for Front {
         Box::pin(self.fs.readlink(&Cred::ROOT, self.inode(node))).await.map_err(refuse(at))
     }
 
-    async fn open(&self, _: &Context, _: NodeId, flags: u32, _kill_privileges: bool) -> Result<Opened, Errno> {
+    async fn open(&self, at: &Context, _: NodeId, flags: u32, _kill_privileges: bool) -> Result<Opened, Errno> {
         self.count();
         if self.is_read_only {
             return Err(Errno::ENOSYS);
@@ -328,12 +329,23 @@ impl forebay_fuse::Filesystem for Front {
         if flags.cast_signed() & libc::O_ACCMODE != libc::O_RDONLY {
             return Err(Errno::EROFS);
         }
-        Ok(Opened { handle: Handle(0), flags: opened::KEEP_CACHE | opened::NOFLUSH, backing: 0 })
+        Ok(Opened { handle: FrozenLocks::file_handle(at), flags: opened::KEEP_CACHE | opened::NOFLUSH, backing: 0 })
     }
 
-    async fn release(&self, _: &Context, _: NodeId, _: Handle, _flags: u32, _: Option<LockOwner>) -> Result<(), Errno> {
+    async fn release(
+        &self,
+        at: &Context,
+        node: NodeId,
+        handle: Handle,
+        _flags: u32,
+        flock: Option<LockOwner>,
+    ) -> Result<(), Errno> {
         self.count();
-        Ok(())
+        self.locks.release(inode(node), handle, flock).await.map_err(refuse(at))
+    }
+
+    async fn setlk(&self, at: &Context, node: NodeId, lock: LockRequest, wait: bool) -> Result<(), Errno> {
+        Box::pin(self.locks.set(at, inode(node), &lock, wait)).await.map_err(refuse(at))
     }
 
     async fn flush(&self, _: &Context, _: NodeId, _: Handle, _: LockOwner) -> Result<(), Errno> {
@@ -343,6 +355,7 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn read(&self, at: &Context, node: NodeId, read: ReadRequest) -> Result<Vec<Bytes>, Errno> {
         self.count();
+        self.locks.note_read(at, inode(node));
         let file = self.files.inode(inode(node)).await.map_err(refuse(at))?;
         let pieces = self.files.read(file, ByteRange::new(read.offset, read.size.into())).await.map_err(refuse(at))?;
         self.files.note_read(inode(node));
@@ -351,7 +364,7 @@ impl forebay_fuse::Filesystem for Front {
 
     async fn opendir(&self, at: &Context, _: NodeId, _flags: u32) -> Result<Opened, Errno> {
         self.count();
-        Ok(Opened { handle: Handle(at.unique()), flags: 0, backing: 0 })
+        Ok(Opened { handle: self.locks.directory_handle(at), flags: 0, backing: 0 })
     }
 
     async fn readdir(
@@ -385,6 +398,7 @@ impl forebay_fuse::Filesystem for Front {
     async fn releasedir(&self, _: &Context, _: NodeId, handle: Handle, _flags: u32) -> Result<(), Errno> {
         self.count();
         self.pages().remove(&handle.0);
+        self.locks.release_directory(handle);
         Ok(())
     }
 
@@ -408,35 +422,15 @@ impl forebay_fuse::Filesystem for Front {
         SizedValue::fit(Bytes::new(), size)
     }
 
-    async fn write(&self, _: &Context, _: NodeId, _: WriteRequest) -> Result<u32, Errno> {
-        Err(Errno::EROFS)
-    }
-
-    async fn symlink(&self, _: &Context, _: NodeId, _name: Bytes, _target: Bytes) -> Result<Entry, Errno> {
-        Err(Errno::EROFS)
-    }
-
-    async fn mknod(&self, _: &Context, _: NodeId, _: Bytes, _mode: u32, _rdev: u32, _: u32) -> Result<Entry, Errno> {
-        Err(Errno::EROFS)
-    }
-
-    async fn mkdir(&self, _: &Context, _: NodeId, _name: Bytes, _mode: u32, _umask: u32) -> Result<Entry, Errno> {
-        Err(Errno::EROFS)
-    }
-
-    async fn unlink(&self, _: &Context, _: NodeId, _name: Bytes) -> Result<(), Errno> {
-        Err(Errno::EROFS)
-    }
-
-    async fn rmdir(&self, _: &Context, _: NodeId, _name: Bytes) -> Result<(), Errno> {
-        Err(Errno::EROFS)
-    }
-
-    async fn rename(&self, _: &Context, _: NodeId, _: Bytes, _: NodeId, _: Bytes, _flags: u32) -> Result<(), Errno> {
-        Err(Errno::EROFS)
-    }
-
-    async fn link(&self, _: &Context, _: NodeId, _target: NodeId, _name: Bytes) -> Result<Entry, Errno> {
-        Err(Errno::EROFS)
+    answer! {
+        Err(Errno::EROFS);
+        write(WriteRequest) -> u32;
+        symlink(Bytes, Bytes) -> Entry;
+        mknod(Bytes, u32, u32, u32) -> Entry;
+        mkdir(Bytes, u32, u32) -> Entry;
+        unlink(Bytes) -> ();
+        rmdir(Bytes) -> ();
+        rename(Bytes, NodeId, Bytes, u32) -> ();
+        link(NodeId, Bytes) -> Entry;
     }
 }

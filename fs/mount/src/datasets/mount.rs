@@ -12,6 +12,7 @@ use forebay_client::{ClientError, Filesystem};
 use forebay_control::node::DatasetMountStatus;
 use forebay_fuse::abi::NodeId;
 use forebay_fuse::abi::codes::init;
+use forebay_fuse::session::Probe;
 use forebay_fuse::transport::{Device, MountSettings};
 use forebay_fuse::{Errno, Settings};
 use forebay_types::{ByteRange, Cred, FileKind};
@@ -98,7 +99,7 @@ impl DatasetMount {
         let mut resume = |front: &Arc<Front>, (connection, places)| {
             front.restore(places);
             let unserved = Unserved::inherited(&connection, inherited, &request.options)?;
-            unserved.serve(front.clone(), settings(request)).map(|(_, connection)| connection)
+            unserved.serve(front.clone(), settings(request, front)).map(|(_, connection)| connection)
         };
         let connections = [resume(&fronts[0], outer)?, resume(&fronts[1], read_only)?];
         let mount = Self::assemble((fs, main, request), (files, fronts), connections, saved.created);
@@ -125,6 +126,9 @@ impl DatasetMount {
         created: bool,
     ) -> Arc<Self> {
         tokio::spawn(expire(Arc::downgrade(&files)));
+        let Connection { entry, control, .. } = &connections[0];
+        let probe = Probe::new(entry.mountpoint.clone(), entry.device.clone());
+        main.frozen_locks().attach_datasets(probe, control.clone());
         let mount = Arc::new(Self {
             entry: connections[0].entry.clone(),
             read_only: connections[1].entry.clone(),
@@ -283,15 +287,8 @@ fn fronts(fs: &Filesystem, main: &FuseSession, request: &MountRequest) -> (Arc<F
     let index_bytes = (node_memory_bytes() / INDEX_FRACTION).clamp(INDEX_BYTES.0, INDEX_BYTES.1);
     let index_bytes = request.options.within_memory(index_bytes, |limits| limits.dataset_index_bytes);
     let files = Arc::new(Files::new(fs.clone(), index_bytes));
-    let fronts = [false, true].map(|is_read_only| {
-        Arc::new(Front::new(
-            (fs.clone(), &request.source),
-            files.clone(),
-            main.traffic.clone(),
-            main.channels.clone(),
-            is_read_only,
-        ))
-    });
+    let front = |is_read_only| Arc::new(Front::new((fs.clone(), &request.source), files.clone(), main, is_read_only));
+    let fronts = [false, true].map(front);
     (files, fronts)
 }
 
@@ -332,7 +329,8 @@ fn serve(front: Arc<Front>, request: &MountRequest, dir: &Path, flags: MsFlags) 
     };
     device.mount(dir, &mount_settings)?;
     let entry = mounts::at(dir)?.ok_or_else(|| io::Error::other("it was unmounted at once"))?;
-    match Unserved::mounted(device, entry.clone(), &request.options).serve(front, settings(request)) {
+    let settings = settings(request, &front);
+    match Unserved::mounted(device, entry.clone(), &request.options).serve(front, settings) {
         Ok((_, connection)) => {
             read_ahead(&entry);
             Ok(connection)
@@ -341,9 +339,9 @@ fn serve(front: Arc<Front>, request: &MountRequest, dir: &Path, flags: MsFlags) 
     }
 }
 
-fn settings(request: &MountRequest) -> Settings {
+fn settings(request: &MountRequest, front: &Front) -> Settings {
     let flags = init::ASYNC_READ | init::ASYNC_DIO | init::MAX_PAGES | init::PARALLEL_DIROPS | init::CACHE_SYMLINKS;
-    session_settings(&request.options, flags)
+    session_settings(&request.options, if front.is_read_only { flags } else { flags | init::FLOCK_LOCKS })
 }
 
 async fn expire(files: Weak<Files>) {

@@ -8,6 +8,7 @@
 //! runs on behalf of [its process](processes), which the client fences if it loses one.
 
 mod closes;
+mod frozen;
 mod processes;
 
 use std::sync::{Arc, Weak};
@@ -23,6 +24,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use self::closes::Closes;
+pub(crate) use self::frozen::FrozenLocks;
 use self::processes::{Device, Lineages, OpenFile};
 use crate::fuse::inflight_ranges::InflightGuard;
 use crate::fuse::kernel::GENERATION;
@@ -207,6 +209,7 @@ impl Ops {
     fn open_file(&self, LostLock { ino, handle, taker }: LostLock) -> OpenFile {
         let (own, others): (Vec<_>, Vec<_>) = self.open_files.openers(ino).into_iter().partition(|it| it.0.0 == handle);
         let opener = own.first().and_then(|it| it.1).or_else(|| self.locks.closes.opener(ino, handle));
+        let opener = opener.or_else(|| frozen::opener(handle));
         let other_openers = others.into_iter().map(|it| it.1).collect();
         OpenFile { ino, users: opener.into_iter().chain(taker).collect(), other_openers }
     }

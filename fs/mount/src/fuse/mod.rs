@@ -11,13 +11,13 @@
 //! Access times reflect only requests that reach the daemon, not page cache hits.
 //!
 //! The kernel alone does not handle some races between applications. [`estale_retry`] closes those on dentries;
-//! [`appenders`], [`recent_page_reads`] and [`inflight_ranges`] close those on pages. `tests/tests/mount/races.rs` exercises them.
+//! [`direct_io`], [`recent_page_reads`] and [`inflight_ranges`] close those on pages. `tests/tests/mount/races.rs` exercises them.
 
-mod appenders;
 mod attributes;
 mod channel;
 pub(crate) mod connection;
 pub(crate) mod convert;
+mod direct_io;
 mod directories;
 mod error_log;
 mod estale_retry;
@@ -48,8 +48,19 @@ use forebay_fuse::abi::{Caller, Handle};
 use forebay_types::Cred;
 
 pub use channel::{Channels, FrozenFile, FrozenFiles};
+pub(crate) use locks::FrozenLocks;
 pub(crate) use mapped::page_copy_limit_bytes;
 pub use session::FuseSession;
+
+/// Defines methods of a FUSE filesystem that return a fixed answer.
+macro_rules! answer {
+    ($answer:expr; $($name:ident($($type:ty),*) -> $out:ty;)*) => {
+        $(async fn $name(&self, _: &Context, _: NodeId, $(_: $type),*) -> Result<$out, Errno> {
+            $answer
+        })*
+    };
+}
+pub(crate) use answer;
 
 /// State shared by all operations: the filesystem, and what is kept between requests.
 struct Ops {
@@ -57,7 +68,7 @@ struct Ops {
     listings: directories::Listings,
     groups: groups::GroupCache,
     negative_xattr_cache: negative_xattr_cache::NegativeXattrCache,
-    appenders: Arc<appenders::Appenders>,
+    direct_io: Arc<direct_io::DirectIo>,
     killed: killed::Killed,
     estale_retry: estale_retry::EstaleRetries,
     kernel: Arc<kernel::Kernel>,
@@ -86,7 +97,7 @@ impl Ops {
             listings: directories::Listings::default(),
             groups: groups::GroupCache::default(),
             negative_xattr_cache: negative_xattr_cache::NegativeXattrCache::default(),
-            appenders: Arc::default(),
+            direct_io: Arc::default(),
             killed: killed::Killed::default(),
             estale_retry: estale_retry::EstaleRetries::default(),
             writes: inflight_ranges::InflightRanges::default(),
@@ -103,9 +114,19 @@ impl Ops {
     }
 }
 
-/// The handle that a request opens with these flags. The lowest bit records whether it is writable.
-fn handle_of(at: &forebay_fuse::Context, flags: i32) -> Handle {
-    Handle(at.unique() << 1 | u64::from(convert::OpenMode::of(flags).write))
+/// The bit of a handle that is open for writing, but not for appending.
+const AT_OFFSETS: u64 = 1 << 62;
+
+/// The handle that the request with this id opens with these flags. The lowest bit records whether it is writable.
+fn handle_of(request: u64, flags: i32) -> Handle {
+    let is_writable = convert::OpenMode::of(flags).write;
+    let at_offsets = if is_writable && flags & nix::libc::O_APPEND == 0 { AT_OFFSETS } else { 0 };
+    Handle(at_offsets | request << 1 | u64::from(is_writable))
+}
+
+/// Whether the handle was opened for appending. Also true for every writable handle that 0.4.0 has opened.
+fn appends(handle: Handle) -> bool {
+    writes(handle) && handle.0 & AT_OFFSETS == 0
 }
 
 /// Whether the handle is open for writing.

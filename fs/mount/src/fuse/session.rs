@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use crate::daemon::MountRequest;
 use crate::fuse::connection::{Connection, Unserved};
 use crate::fuse::front::Front;
-use crate::fuse::{Channels, Ops};
+use crate::fuse::{Channels, FrozenLocks, Ops};
 use crate::mounts::{self, MountEntry};
 use crate::restart::state::SavedMain;
 use crate::restart::{Descriptors, Inherited};
@@ -136,7 +136,7 @@ impl FuseSession {
         }
         let (entry, options) = (unserved.entry.clone(), &request.options);
         // Creates carry the umask, because a default ACL overrides it. The filesystem clears set-id bits. Inodes can be
-        // looked up by number, for NFS export. Listings include attributes. Append descriptors can be mapped.
+        // looked up by number, for NFS export. Listings include attributes. Direct descriptors can be mapped.
         let made = init::POSIX_ACL | init::DONT_MASK | init::HANDLE_KILLPRIV_V2 | init::EXPORT_SUPPORT;
         let flags =
             made | init::DO_READDIRPLUS | init::READDIRPLUS_AUTO | init::DIRECT_IO_ALLOW_MMAP | init::HAS_SYNCFS;
@@ -153,7 +153,7 @@ impl FuseSession {
             }
         }
         let (kernel_attacher, ops) = (front.kernel_attacher(), front.ops.clone());
-        let router = Arc::new(Router::new(front, fs, &request.source));
+        let router = Arc::new(Router::new(front, fs, FrozenLocks(ops.clone()), &request.source));
         let (session, connection) =
             unserved.serve(router.clone(), settings).map_err(|source| mount_error(&entry.mountpoint, source))?;
         let probe = Probe::new(entry.mountpoint.clone(), entry.device.clone());
@@ -171,6 +171,11 @@ impl FuseSession {
         Ok(Self { entry, ended, in_flight, passthrough, traffic, channels, connection, ops, router })
     }
 
+    /// The locks that the dataset mount shares with this one.
+    pub(crate) fn frozen_locks(&self) -> FrozenLocks {
+        FrozenLocks(self.ops.clone())
+    }
+
     /// Empties the kernel's caches while the mount is served, and keeps names and attributes out of them until the result
     /// is dropped. The next program then has to invalidate only the files that were used meanwhile.
     pub(crate) async fn empty_kernel_caches(&self) -> impl Sized {
@@ -186,7 +191,7 @@ impl FuseSession {
         let saved = SavedMain {
             connection: self.connection.save(descriptors)?,
             files: ops.open_files.save(),
-            appenders: ops.appenders.save(),
+            appenders: ops.direct_io.save(),
             mapped: ops.mapped.save(),
             write_errors: ops.write_errors.save(),
             writers: self.traffic.checkpoints.save(),
@@ -220,11 +225,12 @@ impl FuseSession {
         let by_copy = saved.passthrough.iter().flat_map(|it| &it.open).filter_map(|(ino, _, is)| is.then_some(*ino));
         let by_copy = std::collections::BTreeSet::from_iter(by_copy);
         ops.open_files.restore(saved.files);
-        ops.appenders.restore(saved.appenders);
+        ops.direct_io.restore(saved.appenders);
         for (ino, (number, access)) in open {
             let (handle, by_copy) = (forebay_fuse::abi::Handle(number), by_copy.contains(&ino));
-            let is_direct = ops.appenders.has(ino, handle);
-            let note = notes::keep_open(ino, number, OpenHandle { access, appends: is_direct, is_direct, by_copy });
+            let is_direct = ops.direct_io.has(ino, handle);
+            let appends = is_direct && super::appends(handle);
+            let note = notes::keep_open(ino, number, OpenHandle { access, appends, is_direct, by_copy });
             ops.open_files.replace_note((ino, handle), note);
             ops.kernel.shared(ino, None);
         }

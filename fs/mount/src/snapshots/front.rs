@@ -16,7 +16,9 @@ use forebay_fuse::{Context, Errno};
 use forebay_types::InodeId;
 
 use crate::fuse::convert::{self, OpenMode};
+use crate::fuse::{FrozenLocks, answer};
 use crate::snapshots::listings::Output;
+use crate::snapshots::nodes::lock_number;
 use crate::snapshots::tree::{Node, Tree};
 
 impl Tree {
@@ -27,15 +29,6 @@ impl Tree {
             convert::errno(at.opcode().name(), ino, &error)
         }
     }
-}
-
-/// Defines methods that return a fixed answer.
-macro_rules! answer {
-    ($answer:expr; $($name:ident($($type:ty),*) -> $out:ty;)*) => {
-        $(async fn $name(&self, _: &Context, _: NodeId, $(_: $type),*) -> Result<$out, Errno> {
-            $answer
-        })*
-    };
 }
 
 impl forebay_fuse::Filesystem for Tree {
@@ -68,23 +61,35 @@ impl forebay_fuse::Filesystem for Tree {
     }
 
     // The kernel has checked permissions.
-    async fn open(&self, _: &Context, _: NodeId, flags: u32, _kill_privileges: bool) -> Result<Opened, Errno> {
+    async fn open(&self, at: &Context, _: NodeId, flags: u32, _kill_privileges: bool) -> Result<Opened, Errno> {
         if OpenMode::of(flags.cast_signed()).write {
             return Err(Errno::EROFS);
         }
-        Ok(Opened { handle: Handle(0), flags: opened::KEEP_CACHE | opened::NOFLUSH, backing: 0 })
+        Ok(Opened { handle: FrozenLocks::file_handle(at), flags: opened::KEEP_CACHE | opened::NOFLUSH, backing: 0 })
     }
 
     async fn read(&self, at: &Context, node: NodeId, read: ReadRequest) -> Result<Vec<Bytes>, Errno> {
         let Node { reader, ino, .. } = self.node(node).map_err(self.refuse(at))?;
+        self.locks.note_read(at, lock_number(reader.id(), ino));
         reader.read(ino, read.offset, read.size).await.map_err(self.refuse(at))
     }
 
-    async fn release(&self, _: &Context, node: NodeId, _: Handle, _: u32, _: Option<LockOwner>) -> Result<(), Errno> {
-        if let Ok(Node { reader, ino, .. }) = self.node(node) {
-            reader.release(ino);
-        }
-        Ok(())
+    async fn release(
+        &self,
+        at: &Context,
+        node: NodeId,
+        handle: Handle,
+        _flags: u32,
+        flock: Option<LockOwner>,
+    ) -> Result<(), Errno> {
+        let Ok(Node { reader, ino, .. }) = self.node(node) else { return Ok(()) };
+        reader.release(ino);
+        self.locks.release(lock_number(reader.id(), ino), handle, flock).await.map_err(self.refuse(at))
+    }
+
+    async fn setlk(&self, at: &Context, node: NodeId, lock: LockRequest, wait: bool) -> Result<(), Errno> {
+        let Node { reader, ino, .. } = self.node(node).map_err(self.refuse(at))?;
+        self.locks.set(at, lock_number(reader.id(), ino), &lock, wait).await.map_err(self.refuse(at))
     }
 
     async fn lseek(&self, at: &Context, node: NodeId, _: Handle, offset: u64, whence: u32) -> Result<u64, Errno> {
@@ -129,14 +134,13 @@ impl forebay_fuse::Filesystem for Tree {
         SizedValue::fit(self.xattr_names(at.caller(), node).await.map_err(self.refuse(at))?, size)
     }
 
-    // Nothing can write, so there is nothing to flush and nothing for a lock to keep out.
+    // Nothing can write, so there is nothing to flush, and no exclusive `fcntl` lock.
     answer! {
         Ok(());
         flush(Handle, LockOwner) -> ();
         fsync(Handle, bool) -> ();
         fsyncdir(Handle, bool) -> ();
         syncfs() -> ();
-        setlk(LockRequest, bool) -> ();
     }
 
     answer! {

@@ -48,6 +48,11 @@ pub(super) fn shown_number(snapshot: FsId, ino: InodeId) -> u64 {
     TOP_BIT | (ino.0 ^ (mixed >> 1))
 }
 
+/// The number under which an inode's shard keeps its locks. No live inode has it.
+pub(super) fn lock_number(snapshot: FsId, ino: InodeId) -> InodeId {
+    InodeId::new(ino.shard(), InodeId(shown_number(snapshot, ino)).counter())
+}
+
 struct Slot<T> {
     key: Key,
     lookups: u64,

@@ -34,11 +34,13 @@ fn a_node_id_names_its_inode_on_every_mount_or_is_never_reused() {
 
 #[test]
 fn inode_numbers_differ_between_snapshots_and_from_live_ones() {
-    let mut numbers = BTreeSet::from([DIRECTORY_NODE.0]);
+    let (mut numbers, mut locked) = (BTreeSet::from([DIRECTORY_NODE.0]), BTreeSet::new());
     for snapshot in FIRST.0..FIRST.0 + 100 {
         for ino in 1..1000 {
             let number = shown_number(FsId(snapshot), InodeId(ino));
             assert!(is_snapshot_node(NodeId(number)) && numbers.insert(number), "{snapshot} {ino}");
+            let lock = lock_number(FsId(snapshot), InodeId(ino));
+            assert!(is_snapshot_node(NodeId(lock.0)) && lock.shard() == InodeId(ino).shard() && locked.insert(lock));
         }
     }
 }

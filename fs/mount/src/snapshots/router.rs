@@ -16,6 +16,7 @@ use futures::future::Either;
 
 use crate::MountSource;
 use crate::export_rule::{Gate, Nodes};
+use crate::fuse::FrozenLocks;
 use crate::fuse::convert::inode;
 use crate::fuse::front::Front;
 use crate::restart::state::SavedSnapshots;
@@ -31,8 +32,8 @@ pub(crate) struct Router {
 
 impl Router {
     /// Adds the snapshots of `fs` to `live`, which serves `fs`.
-    pub fn new(live: Front, fs: forebay_client::Filesystem, source: &MountSource) -> Self {
-        Self { gate: Gate::new(fs.clone(), source), snapshots: Tree::new(fs, live.is_exported), live }
+    pub fn new(live: Front, fs: forebay_client::Filesystem, locks: FrozenLocks, source: &MountSource) -> Self {
+        Self { gate: Gate::new(fs.clone(), source), snapshots: Tree::new(fs, locks, live.is_exported), live }
     }
 
     pub fn save_snapshots(&self) -> SavedSnapshots {

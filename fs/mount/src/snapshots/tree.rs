@@ -11,7 +11,7 @@ use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, FsId, InodeId};
 use forebay_wire::snapshot::DIRECTORY;
 
 use crate::fuse::groups::GroupCache;
-use crate::fuse::{convert, xattrs};
+use crate::fuse::{FrozenLocks, convert, xattrs};
 use crate::restart::state::{SavedSnapshotNode, SavedSnapshots};
 use crate::snapshots::catalog::{CATALOG_TTL, Catalog, Ready};
 use crate::snapshots::listings::Listings;
@@ -36,17 +36,19 @@ pub(super) struct Tree {
     nodes: Mutex<Nodes<Node>>,
     groups: GroupCache,
     pub listings: Listings,
+    pub locks: FrozenLocks,
     pub is_exported: bool,
 }
 
 impl Tree {
-    pub fn new(fs: Filesystem, is_exported: bool) -> Self {
+    pub fn new(fs: Filesystem, locks: FrozenLocks, is_exported: bool) -> Self {
         Self {
             fs,
             catalog: Catalog::default(),
             nodes: Mutex::new(Nodes::new()),
             groups: GroupCache::default(),
             listings: Listings::default(),
+            locks,
             is_exported,
         }
     }

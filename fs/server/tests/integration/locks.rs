@@ -93,7 +93,11 @@ async fn flock_and_fcntl_locks_are_independent() {
     // Closing one descriptor keeps an `flock` lock. Closing the last one releases it.
     other.unlock_all(ino, LockKind::Posix, 2).await.unwrap();
     assert_eq!(errno(one.lock(ino, flock(3, LockMode::Shared), false).await), Some(Errno::Again));
+    // The next open file has the same owner, and its lock overtakes the report of the last close.
+    other.lock(ino, FileLock { handle: 21, ..flock(2, LockMode::Exclusive) }, false).await.unwrap();
     other.close_locks(ino, 20, Some(2)).await.unwrap();
+    assert_eq!(errno(one.lock(ino, flock(3, LockMode::Shared), false).await), Some(Errno::Again));
+    other.close_locks(ino, 21, Some(2)).await.unwrap();
     one.lock(ino, flock(3, LockMode::Shared), false).await.unwrap();
     other.lock(ino, flock(2, LockMode::Shared), true).await.unwrap();
     assert_eq!(errno(other.lock(ino, alone(2), false).await), Some(Errno::Again));

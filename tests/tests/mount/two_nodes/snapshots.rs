@@ -47,8 +47,10 @@ fails(errno.EXDEV, os.link, d + "f", "linked")
 fails(errno.EXDEV, os.rename, d + "f", "moved")
 fails(errno.ENOENT, os.stat, ".snapshots/none")
 fails(errno.ENOENT, os.stat, "alice/.snapshots")
-first, second = os.open(d + "f", os.O_RDONLY), os.open(d + "f", os.O_RDONLY)
-for fd in first, second: fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+first = os.open(d + "f", os.O_RDONLY)
+fcntl.lockf(first, fcntl.LOCK_SH | fcntl.LOCK_NB)
+fails(errno.EAGAIN, fcntl.flock, first, fcntl.LOCK_SH | fcntl.LOCK_NB)
+for other in d + "private", "alice/d/f": fcntl.flock(open(other), fcntl.LOCK_EX | fcntl.LOCK_NB)
 def control(fd, kind, argument):
     fcntl.ioctl(fd, 0xC030FBA1, struct.pack("8s5Q", b"Fbay?001", kind, argument, 0, 0, 0))
 # Attaching a channel gets as far as its memory, which is no memfd here. Only live files can be bound to one.
@@ -74,7 +76,11 @@ fn a_snapshot_is_read_only_and_keeps_its_permissions() {
     writer.does("pwrite f 0 replaced");
     at.run(0, "echo new >d/f; chmod 644 d/private; setfacl -b d/denied; rm -r d/many d/link").unwrap();
 
+    writer.does("open held .snapshots/first/alice/d/hard O_RDONLY");
+    writer.does("lock flock held LOCK_EX");
     at.client(1).command("python3").args(["-c", CHECK]).run().unwrap();
+    writer.does("close held");
+    at.run(1, "flock ../.snapshots/first/alice/d/f true").unwrap();
     let as_bob = "cd /mnt/forebay/.snapshots/first/alice/d; cat f private denied 2>/dev/null || true";
     assert_eq!(at.client(1).shell(&User::bob(), as_bob).unwrap().trim(), "old");
 

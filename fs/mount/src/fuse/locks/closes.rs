@@ -25,7 +25,11 @@ pub(super) struct Closes {
     /// The handles that had locks after a FLUSH, each with the thread that opened it, if that is known.
     flushed: Mutex<BTreeMap<(InodeId, u64), Option<u32>>>,
     releasing: InflightRanges,
+    /// The reads of [frozen](super::frozen) files.
+    pub frozen_reads: InflightRanges,
     pub session: OnceLock<(Arc<Probe>, Control)>,
+    /// The session of the dataset mount, whose requests have their own queue.
+    pub datasets: OnceLock<(Arc<Probe>, Control)>,
     /// Signals the end of a visit to the root.
     pub visited: Notify,
     one_visit: tokio::sync::Mutex<()>,
@@ -52,17 +56,24 @@ impl Closes {
 
     /// Waits until the files whose last `close` has returned have no locks.
     pub async fn finish(&self, pages: &Pages) {
-        let files = Vec::from_iter(lock(&self.flushed).keys().map(|(ino, _)| *ino));
+        let (files, handles): (Vec<InodeId>, Vec<u64>) = lock(&self.flushed).keys().copied().unzip();
         if files.is_empty() {
             return;
         }
+        let has_frozen = handles.into_iter().any(|handle| super::frozen::opener(handle).is_some());
+        let sessions = [self.session.get(), self.datasets.get().filter(|_| has_frozen)];
         let finished = async {
-            self.catch_up().await;
+            for session in sessions {
+                self.catch_up(session).await;
+            }
             // The kernel holds a RELEASE back until the file's read-ahead has been answered.
             for ino in &files {
                 pages.until_answered(*ino).await;
+                self.frozen_reads.until_done(*ino, 0..1).await;
             }
-            self.catch_up().await;
+            for session in sessions {
+                self.catch_up(session).await;
+            }
             for ino in &files {
                 self.releasing.until_done(*ino, 0..1).await;
             }
@@ -71,8 +82,8 @@ impl Closes {
     }
 
     /// Waits until the requests that the kernel has queued by now have started.
-    async fn catch_up(&self) {
-        let Some((probe, control)) = self.session.get() else { return };
+    async fn catch_up(&self, session: Option<&(Arc<Probe>, Control)>) {
+        let Some((probe, control)) = session else { return };
         let one_visit = self.one_visit.lock().await;
         let visited = self.visited.notified();
         let is_queued = probe.visit_root().await.is_ok();
