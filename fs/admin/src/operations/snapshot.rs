@@ -41,7 +41,7 @@ impl Operation for Create {
         let (cluster, id) = connect(connection, fs).await?;
         need_free_directory_name(connection, fs).await?;
         let what = format!("snapshot '{name}'");
-        let entry = with_notice(&cluster, &what, cluster.create_snapshot(id, name), &*connection.frontend)
+        let entry = with_notice(&cluster, &what, Some(id), cluster.create_snapshot(id, name), &*connection.frontend)
             .await
             .map_err(with_remedy(fs))?;
         Ok(describe(fs, &entry))

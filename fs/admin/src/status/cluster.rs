@@ -7,9 +7,7 @@ use forebay_types::{DriveId, HostId};
 use forebay_wire::chunk::DriveStats;
 use forebay_wire::cluster::{ClusterStatus, WaitsFor};
 use forebay_wire::details::{ClusterDetails, DriveSpace};
-use forebay_wire::map::{
-    ClusterMap, DriveClass, DriveEntry, DriveHealth, DriveState, HostEntry, HostState, PlacementGroup,
-};
+use forebay_wire::map::{ClusterMap, DriveClass, DriveEntry, DriveHealth, DriveState, HostEntry, HostState};
 
 use super::{Capacity, Drive, DriveCondition, Filesystem, Host, Progress, Rebuild, Redundancy, Status, Tier, slots};
 use crate::alerts;
@@ -133,16 +131,6 @@ fn capacity(report: &ClusterStatus, class: DriveClass) -> Option<Capacity> {
     })
 }
 
-/// Returns the number of a group's slots whose chunks are on a drive that is up. A slot that is being rebuilt counts
-/// only if its previous drive is up, because the new one may lack chunks.
-fn available_slots(map: &ClusterMap, group: &PlacementGroup) -> usize {
-    let is_available = |(index, drive): &(usize, &DriveId)| match group.moving(*index as u8) {
-        Some(slot) => slot.from.iter().any(|previous| map.drive_is_up(*previous)),
-        None => map.drive_is_up(**drive),
-    };
-    group.drives.iter().enumerate().filter(is_available).count()
-}
-
 fn redundancy(report: &ClusterStatus, leaderless_shards: usize) -> Redundancy {
     let map = &report.map;
     let moving = slots::slots(report);
@@ -155,7 +143,7 @@ fn redundancy(report: &ClusterStatus, leaderless_shards: usize) -> Redundancy {
     let with_data: BTreeSet<_> = report.drives.iter().flat_map(|stats| &stats.groups).map(|(id, _)| *id).collect();
     let (mut unreadable_groups, mut exposed_groups) = (0, 0);
     for group in super::margin::groups_with_data(report) {
-        let (available, needed) = (available_slots(map, group), usize::from(group.geometry.data));
+        let (available, needed) = (slots::available_slots(map, group), usize::from(group.geometry.data));
         unreadable_groups += usize::from(available < needed);
         exposed_groups += usize::from(available == needed && available < group.drives.len());
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use forebay_types::{DriveId, PgId};
 use forebay_wire::cluster::{ClusterStatus, SlotProgress};
-use forebay_wire::map::ClusterMap;
+use forebay_wire::map::{ClusterMap, PlacementGroup};
 
 /// A moving slot and the shards' progress reports for it.
 pub struct Slot<'a> {
@@ -66,6 +66,23 @@ pub fn slots(status: &ClusterStatus) -> Vec<Slot<'_>> {
             Slot { pg: group.id, index: moved.index, from: &moved.from, to, told }
         })
         .collect()
+}
+
+/// Returns the number of a group's slots whose chunks are on a drive that is up. A slot that is being rebuilt counts
+/// only if its previous drive is up, because the new one may lack chunks.
+pub(super) fn available_slots(map: &ClusterMap, group: &PlacementGroup) -> usize {
+    let is_available = |(index, drive): &(usize, &DriveId)| match group.moving(*index as u8) {
+        Some(slot) => slot.from.iter().any(|previous| map.drive_is_up(*previous)),
+        None => map.drive_is_up(**drive),
+    };
+    group.drives.iter().enumerate().filter(is_available).count()
+}
+
+/// Whether a drive is down, and one of its groups has too few other drives up for a rebuild.
+#[must_use]
+pub fn lacks_sources(map: &ClusterMap, drive: DriveId) -> bool {
+    let is_unreadable = |group: &PlacementGroup| available_slots(map, group) < usize::from(group.geometry.data);
+    !map.drive_is_up(drive) && map.groups.iter().any(|group| group.drives.contains(&drive) && is_unreadable(group))
 }
 
 /// Returns the number of degraded stripes.

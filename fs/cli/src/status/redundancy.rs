@@ -1,7 +1,7 @@
 //! The redundancy part of `forebay status`: what is degraded, rebuild progress, and why a rebuild is blocked.
 
 use forebay_admin::status::LOST_DATA_REMEDY;
-use forebay_admin::status::slots::{lacking, progress, repairable_and_lost, slots};
+use forebay_admin::status::slots::{lacking, lacks_sources, progress, repairable_and_lost, slots};
 use forebay_cluster::{metadata_is_fully_replicated, missing_hosts, no_room, replica_count};
 use forebay_control::text::short_duration;
 use forebay_types::DriveId;
@@ -85,6 +85,9 @@ pub fn lines(status: &ClusterStatus, lost_stripes: u64) -> Vec<String> {
     for waiting in &status.rebuild.waiting {
         let drive = name(&status.map, waiting.drive);
         lines.push(match waiting.what {
+            _ if lacks_sources(&status.map, waiting.drive) => {
+                format!("DEGRADED {drive} is down, and too few other drives are up to rebuild it. Bring them back")
+            }
             WaitsFor::Return { left_ms } => format!(
                 "DEGRADED {drive} is down: its {} slots will be rebuilt on other drives unless it returns within {}",
                 waiting.slots,

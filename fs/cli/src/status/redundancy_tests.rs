@@ -67,6 +67,10 @@ fn shows_why_a_rebuild_is_waiting() {
     assert!(said.contains("drive-4 of s4 has 9 slots") && said.contains("Add a host"), "{said}");
     assert!(said.contains("drive-99 (removed)") && said.contains("LACKING 7 stripes"), "{said}");
     assert_eq!(as_json(&status)["whole"], false);
+
+    status.map.hosts.iter_mut().for_each(|host| host.state = HostState::Down);
+    let said = lines(&status, 0).join("\n");
+    assert!(said.contains("drive-3 of s3 is down, and too few") && !said.contains("will be rebuilt"), "{said}");
 }
 
 #[test]

@@ -56,14 +56,14 @@ impl Cluster {
             }
             let mounts = if sessions.is_empty() { Vec::new() } else { self.mounts(fs).await? };
             let nodes = BTreeSet::from_iter(mounts.into_iter().filter(|it| sessions.contains(&it.0)).map(|it| it.1));
-            if nodes.is_empty() {
-                return Ok(has_waited);
-            }
+            let Some(first) = nodes.first().cloned() else { return Ok(has_waited) };
             if Instant::now() >= until {
                 let more = if nodes.len() > NAMED { ", ..." } else { "" };
+                let map = self.map().await?;
+                let name = map.filesystems.iter().find(|entry| entry.id == fs).map_or("FS", |entry| &entry.name);
                 let holder = format!(
                     "node {}{more}, which is silent or cannot store its writes, and may have files that it has not sent: \
-                     bring it back, or give them up with 'forebay fs forget-node'",
+                     bring it back, or give them up with 'forebay fs forget-node {name} {first}'",
                     Vec::from_iter(nodes.into_iter().take(NAMED)).join(", ")
                 );
                 return Err(TierError::Held { path: what.to_owned(), holder }.into());

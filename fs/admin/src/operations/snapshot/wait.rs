@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use forebay_client::{ClientError, Cluster};
+use forebay_types::FsId;
 use forebay_wire::map::{HostEntry, HostState};
 use tokio::time::{sleep, timeout};
 
@@ -64,23 +65,24 @@ impl Wait {
         frontend: &dyn Frontend,
     ) -> anyhow::Result<()> {
         let limit = self.timeout.map_or(Duration::MAX, Duration::from_secs);
-        match timeout(limit, with_notice(cluster, what, done, frontend)).await {
+        match timeout(limit, with_notice(cluster, what, None, done, frontend)).await {
             Ok(ended) => ended.with_context(|| format!("{what} has begun and goes on, but its state is unknown")),
-            Err(_) => Err(WaitExpired { waiting: waiting_text(cluster, what).await }.into()),
+            Err(_) => Err(WaitExpired { waiting: waiting_text(cluster, what, None).await }.into()),
         }
     }
 }
 
-/// Awaits `work`, and says what it waits for if that takes long.
+/// Awaits `work`, and says what it waits for if that takes long. The work also needs the nodes of `flushed` to flush.
 pub(super) async fn with_notice<T>(
     cluster: &Cluster,
     what: &str,
+    flushed: Option<FsId>,
     work: impl Future<Output = T>,
     frontend: &dyn Frontend,
 ) -> T {
     let notice = async {
         sleep(NOTICE_AFTER).await;
-        let waiting = waiting_text(cluster, what).await;
+        let waiting = waiting_text(cluster, what, flushed).await;
         frontend.notice(&format!("{waiting}; the work goes on if you interrupt this command"));
         pending::<T>().await
     };
@@ -90,21 +92,33 @@ pub(super) async fn with_notice<T>(
     }
 }
 
-async fn waiting_text(cluster: &Cluster, what: &str) -> String {
-    let cause = match timeout(MAP_TIMEOUT, cluster.current_map()).await {
-        Ok(Ok(map)) => describe_hosts(&map.hosts),
-        Ok(Err(_)) | Err(_) => "the cluster does not reply; see 'forebay status'".to_owned(),
+async fn waiting_text(cluster: &Cluster, what: &str, flushed: Option<FsId>) -> String {
+    let ask = async {
+        let silent: Option<Vec<String>> = match flushed {
+            Some(fs) => Some(cluster.mounts(fs).await.into_iter().flatten().filter(|it| it.2).map(|it| it.1).collect()),
+            None => None,
+        };
+        cluster.current_map().await.map(|map| describe(&map.hosts, silent.as_deref()))
     };
-    format!("{what} is waiting for the metadata shards ({cause})")
+    let cause = match timeout(MAP_TIMEOUT, ask).await {
+        Ok(Ok(cause)) => cause,
+        Ok(Err(_)) | Err(_) => "the metadata shards (the cluster does not reply; see 'forebay status')".to_owned(),
+    };
+    format!("{what} is waiting for {cause}")
 }
 
-fn describe_hosts(hosts: &[HostEntry]) -> String {
+/// `silent` has the silent nodes, if the work waits for nodes. A node counts as silent only once its leases have expired.
+fn describe(hosts: &[HostEntry], silent: Option<&[String]>) -> String {
     let down: Vec<&str> =
         hosts.iter().filter(|host| host.state == HostState::Down).map(|host| host.name.as_str()).collect();
-    if down.is_empty() {
-        return "all hosts are up".to_owned();
+    match silent {
+        Some(nodes @ [_, ..]) => format!("the nodes to store their writes (silent nodes: {})", nodes.join(", ")),
+        _ if !down.is_empty() => {
+            format!("the metadata shards (hosts that are down: {}; see 'forebay status')", down.join(", "))
+        }
+        Some(_) => "the nodes to store their writes (all hosts are up)".to_owned(),
+        None => "the metadata shards (all hosts are up)".to_owned(),
     }
-    format!("hosts that are down: {}; see 'forebay status'", down.join(", "))
 }
 
 #[cfg(test)]

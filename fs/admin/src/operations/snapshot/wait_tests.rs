@@ -24,9 +24,12 @@ async fn an_unfinished_wait_says_why_and_that_the_work_goes_on() {
     for host in &mut hosts {
         host.state = HostState::Up;
     }
-    assert_eq!(describe_hosts(&hosts), "all hosts are up");
+    assert_eq!(describe(&hosts, None), "the metadata shards (all hosts are up)");
+    assert_eq!(describe(&hosts, Some(&[])), "the nodes to store their writes (all hosts are up)");
     hosts[1].state = HostState::Down;
-    assert_eq!(describe_hosts(&hosts), format!("hosts that are down: {}; see 'forebay status'", hosts[1].name));
+    let shards = format!("the metadata shards (hosts that are down: {}; see 'forebay status')", hosts[1].name);
+    assert_eq!(describe(&hosts, Some(&[])), shards);
+    assert_eq!(describe(&hosts, Some(&["n1".into()])), "the nodes to store their writes (silent nodes: n1)");
 }
 
 #[tokio::test]
