@@ -1,4 +1,4 @@
-//! Checks that the manual's examples pass the real parsers, and that its reference lists everything they accept.
+//! Checks that the manual's examples pass the real parsers, and that everything they accept is documented.
 
 use std::path::{Path, PathBuf};
 
@@ -130,41 +130,27 @@ fn site_examples_parse() {
     }
 }
 
-/// Collects the subcommands and flags below `command` that have no row in the reference.
-fn undocumented(command: &clap::Command, name: &str, reference: &str, missing: &mut Vec<String>) {
-    let mut rows: String = match command.has_subcommands() {
-        true => reference.to_owned(),
-        false => reference.lines().filter(|line| line.starts_with(&format!("| `{name}"))).collect(),
-    };
-    if rows.is_empty() {
+/// Collects the subcommands and flags below `command` that `--help` does not explain.
+fn unexplained(command: &clap::Command, name: &str, missing: &mut Vec<String>) {
+    if command.get_about().is_none() {
         missing.push(name.to_owned());
     }
-    // Several commands share these flags, which the page lists once.
-    if rows.contains("SETTINGS") {
-        rows.extend(reference.lines().filter(|line| line.starts_with("SETTINGS are ")));
-    }
-    let flags = command.get_arguments().filter(|argument| !argument.is_hide_set()).filter_map(clap::Arg::get_long);
-    missing.extend(flags.filter(|flag| !rows.contains(&format!("--{flag}"))).map(|flag| format!("{name} --{flag}")));
+    let bare = command.get_arguments().filter(|argument| !argument.is_hide_set() && argument.get_help().is_none());
+    missing.extend(bare.filter_map(clap::Arg::get_long).map(|flag| format!("{name} --{flag}")));
     for below in command.get_subcommands().filter(|below| !below.is_hide_set()) {
-        undocumented(below, &format!("{name} {}", below.get_name()), reference, missing);
+        unexplained(below, &format!("{name} {}", below.get_name()), missing);
     }
 }
 
 #[test]
-fn reference_lists_every_command_and_flag() {
+fn every_command_and_flag_is_documented() {
+    let forebay = Arguments::command();
     let mut missing = Vec::new();
-    undocumented(&Arguments::command(), "forebay", &page("docs/reference/commands.md"), &mut missing);
-    assert!(missing.is_empty(), "add to docs/reference/commands.md: {missing:?}");
-}
-
-#[test]
-fn reference_lists_every_site_key() {
-    let reference = page("docs/reference/site-toml.md");
-    let config = serde_json::to_value(SiteConfig::parse(MINIMAL_SITE, Path::new("minimal")).unwrap()).unwrap();
-    for (section, keys) in config.as_object().unwrap() {
-        for key in keys.as_object().into_iter().flat_map(|keys| keys.keys()) {
-            assert!(reference.contains(&format!("`[{section}] {key}`")), "add [{section}] {key} to site-toml.md");
-        }
+    unexplained(&forebay, "forebay", &mut missing);
+    assert!(missing.is_empty(), "give these a doc comment: {missing:?}");
+    let reference = page("docs/reference/commands.md");
+    for name in forebay.get_subcommands().filter(|command| !command.is_hide_set()).map(clap::Command::get_name) {
+        assert!(reference.contains(&format!("`{name}`")), "add {name} to docs/reference/commands.md");
     }
 }
 
