@@ -3,6 +3,7 @@
 //! While a slot moves to another drive, its chunk may be on the new drive, on the previous one, or on neither. They are
 //! tried in that order, and a chunk missing from both does not mean that the stripe was deleted.
 
+mod batch;
 pub(crate) mod encryption;
 mod hedge;
 mod in_place;
@@ -25,7 +26,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::{Semaphore, watch};
 
-pub(crate) use put::WriteFailure;
+pub(crate) use put::{NewStripe, WriteFailure};
 
 use crate::cluster::RetryBudget;
 use crate::{ClientError, Cluster, ExportStatus};
@@ -53,6 +54,8 @@ pub(crate) struct Stripes {
     pub key: Option<Arc<crate::stripe::encryption::LazyKey>>,
     /// Present if the client has a credential.
     export: Option<watch::Receiver<ExportStatus>>,
+    /// Present if reads of several stripes share their requests.
+    batches: Option<Arc<batch::Batches>>,
 }
 
 /// Why bytes of a stripe could not be read.
@@ -101,6 +104,7 @@ impl Stripes {
             uses_spare: false,
             key: None,
             export: None,
+            batches: None,
         }
     }
 
@@ -136,6 +140,7 @@ impl Stripes {
             ReadError::Failed(ClientError::Posix(forebay_types::Errno::Io))
         })?;
         let pieces = layout.pieces(at.offset, len);
+        let mut hosts_answered = false;
         loop {
             let map = self.cluster.map().await.map_err(ReadError::Failed)?;
             let parts: Vec<_> = pieces.iter().map(|piece| self.piece(&map, at.stripe, layout, piece)).collect();
@@ -155,9 +160,14 @@ impl Stripes {
             if let Some(Err(denial)) = self.export.as_ref().map(|status| status.borrow().clone()) {
                 return Err(ReadError::Failed(ClusterError::Denied(denial).into()));
             }
-            // Data that is lost must fail on a hard mount too, so only the time without an outage counts.
-            if self.cluster.is_hard() && !Box::pin(self.cluster.reaches_group(&map, at.stripe.pg())).await {
-                *attempts = RetryBudget::new(self.cluster.options().timeout);
+            // Data that is lost must fail on a hard mount too, so only the time without an outage counts. An outage
+            // can end between an attempt and the check, so the hosts must have answered before the attempt too.
+            if self.cluster.is_hard() && attempts.allows_retries() {
+                let answered_before = hosts_answered;
+                hosts_answered = Box::pin(self.cluster.reaches_group(&map, at.stripe.pg())).await;
+                if !(answered_before && hosts_answered) {
+                    attempts.restart();
+                }
             }
             attempts.pause(&reason).await.map_err(|_| ReadError::Failed(reason))?;
             attempts.refresh(&self.cluster).await;
@@ -297,6 +307,9 @@ impl Stripes {
         let peer = map.drive(drive).and_then(|d| self.cluster.host(map, d.host));
         let peer = peer.ok_or_else(|| ChunkFailure::from(format!("{drive} is not in the map")))?;
         let get = GetChunk { drive, stripe, index, first_block: range.start, blocks: range.len() as u32 };
+        if let Some(payload) = self.get_batched(&get).await? {
+            return Ok(payload);
+        }
         match self.receive(&peer, &get, false).await? {
             Ok(payload) => return Ok(payload),
             // The drive or the network corrupted the data. A checked read shows which, and triggers a repair if needed.
@@ -315,11 +328,10 @@ impl Stripes {
         get: &GetChunk,
         checked: bool,
     ) -> Result<Result<Bytes, crc::Mismatch>, ChunkFailure> {
-        let GetChunk { drive, blocks, .. } = *get;
+        let (drive, expected) = (get.drive, get.bytes());
         let request = if checked { ChunkRequest::GetChecked(get.clone()) } else { ChunkRequest::Get(get.clone()) };
         match call_chunk(peer, &request, Bytes::new(), self.cluster.call_timeout()).await {
             Ok((ChunkReply::Got { crcs }, payload)) => {
-                let expected = blocks as usize * forebay_types::limits::BLOCK_BYTES;
                 if payload.len() != expected {
                     return Err(format!("{drive} sent {} bytes for {expected}", payload.len()).into());
                 }

@@ -44,7 +44,8 @@ pub(crate) enum Fault {
     FullForLarge,
 }
 
-const FAULTS: [Fault; 6] = [Fault::Broken, Fault::Empty, Fault::Flips, Fault::Rots, Fault::WrongSums, Fault::Short];
+pub(crate) const FAULTS: [Fault; 6] =
+    [Fault::Broken, Fault::Empty, Fault::Flips, Fault::Rots, Fault::WrongSums, Fault::Short];
 
 pub(crate) type Chunks = HashMap<(DriveId, StripeId, u8), Bytes>;
 
@@ -56,6 +57,8 @@ pub(crate) struct Drives {
     stalled: AtomicU32,
     /// Number of `GetChecked` requests.
     pub checked: AtomicU32,
+    /// Number of requests that read. A batch is one.
+    pub reads: AtomicU32,
 }
 
 impl Drives {
@@ -126,7 +129,9 @@ impl Handler for Drives {
             // There is never a newer map.
             return (forebay_wire::encode(&ClusterReply::Map(None)), Bytes::new());
         }
-        let (reply, bytes) = match forebay_wire::decode::<ChunkRequest>(&body) {
+        let request = forebay_wire::decode::<ChunkRequest>(&body);
+        self.reads.fetch_add(request.as_ref().is_ok_and(|it| !it.gets().is_empty()).into(), Ordering::Relaxed);
+        let (reply, bytes) = match request {
             Ok(ChunkRequest::Put(put)) => {
                 (self.put(put, payload).await.map_or_else(ChunkReply::Error, ChunkReply::Put), Bytes::new())
             }
@@ -139,6 +144,19 @@ impl Handler for Drives {
                 (ChunkReply::PutBatch(results), Bytes::new())
             }
             Ok(ChunkRequest::Get(get)) => self.answer(&get, false).await,
+            Ok(ChunkRequest::GetBatch(gets)) => {
+                let (mut results, mut payload) = (Vec::new(), Vec::new());
+                for get in gets {
+                    let (reply, blocks) = self.answer(&get, false).await;
+                    payload.extend_from_slice(&blocks);
+                    results.push(match reply {
+                        ChunkReply::Got { crcs } => Ok(crcs),
+                        ChunkReply::Error(error) => Err(error),
+                        other => unreachable!("{other:?}"),
+                    });
+                }
+                (ChunkReply::GotBatch(results), payload.into())
+            }
             Ok(ChunkRequest::GetChecked(get)) => {
                 self.checked.fetch_add(1, Ordering::Relaxed);
                 self.answer(&get, true).await

@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_types::limits::BLOCK_BYTES;
 use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, GetChunk};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::compat::Request;
@@ -20,11 +19,12 @@ use serde::de::DeserializeOwned;
 use crate::connection::Answer;
 use crate::error::NetError;
 use crate::in_place::{Destination, LandingGuard};
+use crate::payload::Payload;
 use crate::peer::Peer;
 
 /// Calls a metadata shard at `peer`, waiting at most `deadline`.
 pub async fn call_meta(peer: &Peer, request: &MetaRequest, deadline: Duration) -> Result<MetaAnswer, NetError> {
-    Ok(call(peer, Service::Meta, request, Bytes::new(), deadline).await?.0)
+    Ok(call(peer, Service::Meta, request, deadline).await?.0)
 }
 
 /// Calls a drive at `peer`, waiting at most `deadline`. `payload` is the data to store, if any. Returns the reply and
@@ -32,15 +32,15 @@ pub async fn call_meta(peer: &Peer, request: &MetaRequest, deadline: Duration) -
 pub async fn call_chunk(
     peer: &Peer,
     request: &ChunkRequest,
-    payload: Bytes,
+    payload: impl Into<Payload>,
     deadline: Duration,
 ) -> Result<(ChunkReply, Bytes), NetError> {
+    let payload = payload.into();
     let is_put = !payload.is_empty();
-    let reply_bytes = match request {
-        ChunkRequest::Get(get) | ChunkRequest::GetChecked(get) => get.blocks as usize * BLOCK_BYTES,
-        _ if is_put => 0,
-        _ => return call(peer, Service::Chunk, request, payload, deadline).await,
-    };
+    if !is_put && request.gets().is_empty() {
+        return call(peer, Service::Chunk, request, deadline).await;
+    }
+    let reply_bytes = request.gets().iter().map(GetChunk::bytes).sum();
     let body = forebay_wire::encode(request);
     let (answer, repeated) = peer.transfer(request.min_version(), body, payload, reply_bytes, deadline).await?;
     let (reply, payload) = decode(peer, answer)?;
@@ -64,7 +64,7 @@ pub async fn get_chunk_in_place(
     if peer.relay().is_some() {
         return Ok(None);
     }
-    let landing = LandingGuard::new(to, get.blocks as usize * BLOCK_BYTES);
+    let landing = LandingGuard::new(to, get.bytes());
     let request = ChunkRequest::Get(get);
     let answer = peer.call_in_place(forebay_wire::encode(&request), &landing, deadline).await?;
     match decode::<ChunkReply>(peer, answer)?.0 {
@@ -83,17 +83,17 @@ fn refusal(reply: &ChunkReply) -> Option<&ChunkError> {
 
 /// Calls the cluster service at `peer`, waiting at most `deadline`.
 pub async fn call_cluster(peer: &Peer, request: &ClusterRequest, deadline: Duration) -> Result<ClusterReply, NetError> {
-    Ok(call(peer, Service::Cluster, request, Bytes::new(), deadline).await?.0)
+    Ok(call(peer, Service::Cluster, request, deadline).await?.0)
 }
 
 /// Calls the movers at `peer`, waiting at most `deadline`.
 pub async fn call_tier(peer: &Peer, request: &TierRequest, deadline: Duration) -> Result<TierReply, NetError> {
-    Ok(call(peer, Service::Tier, request, Bytes::new(), deadline).await?.0)
+    Ok(call(peer, Service::Tier, request, deadline).await?.0)
 }
 
 /// Calls the Raft replicas at `peer`, waiting at most `deadline`.
 pub async fn call_raft(peer: &Peer, request: &RaftRequest, deadline: Duration) -> Result<RaftReply, NetError> {
-    Ok(call(peer, Service::Raft, request, Bytes::new(), deadline).await?.0)
+    Ok(call(peer, Service::Raft, request, deadline).await?.0)
 }
 
 /// Sends a one-way message to the Raft replicas at `peer`. Returns false if it cannot be queued now. It may be lost.
@@ -104,23 +104,22 @@ pub fn send_raft(peer: &Peer, request: &RaftRequest) -> bool {
 
 /// Sends a lease request to the shard leaders at `peer`, waiting at most `deadline`.
 pub async fn call_lease(peer: &Peer, request: &LeaseRequest, deadline: Duration) -> Result<LeaseReply, NetError> {
-    Ok(call(peer, Service::Lease, request, Bytes::new(), deadline).await?.0)
+    Ok(call(peer, Service::Lease, request, deadline).await?.0)
 }
 
 /// Sends a lock request to a shard leader at `peer`, waiting at most `deadline`.
 pub async fn call_lock(peer: &Peer, request: &LockRequest, deadline: Duration) -> Result<LockReply, NetError> {
-    Ok(call(peer, Service::Lock, request, Bytes::new(), deadline).await?.0)
+    Ok(call(peer, Service::Lock, request, deadline).await?.0)
 }
 
 async fn call<Q: Request, R: DeserializeOwned>(
     peer: &Peer,
     service: Service,
     request: &Q,
-    payload: Bytes,
     deadline: Duration,
 ) -> Result<(R, Bytes), NetError> {
     let body = forebay_wire::encode(request);
-    decode(peer, peer.call_since(request.min_version(), service, body, payload, deadline).await?)
+    decode(peer, peer.call_since(request.min_version(), service, body, Bytes::new().into(), deadline).await?)
 }
 
 fn decode<R: DeserializeOwned>(peer: &Peer, answer: Answer) -> Result<(R, Bytes), NetError> {

@@ -13,6 +13,7 @@ mod read;
 pub(crate) mod reconcile;
 mod replacement;
 pub(crate) mod unchecked;
+mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -21,13 +22,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_drive::{ChunkKey, ChunkPut};
+use forebay_drive::ChunkKey;
 use forebay_env::{Key, Kv, Prefixed};
 use forebay_meta::ReceiptKey;
 use forebay_net::{PeerInfo, Role};
 use forebay_storage::drive::{self, Drive, DriveError, IoEngine, OpenDrive, OpenError, ReadRings};
 use forebay_types::{DriveId, Epoch, Uuid, limits};
-use forebay_wire::chunk::{CHUNKS_PER_BATCH, ChunkError, ChunkReply, ChunkRequest, DriveStats, PutChunk, Receipt};
+use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, DriveStats};
 use forebay_wire::map::DriveEntry;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
@@ -296,80 +297,12 @@ impl Drives {
             ChunkRequest::PutBatch { chunks, spare } => self.put_batch(chunks, payload, spare).await,
             ChunkRequest::Get(get) => return got(self.get(get, false, client).await),
             ChunkRequest::GetChecked(get) => return got(self.get(get, true, None).await),
+            ChunkRequest::GetBatch(gets) => return Box::pin(self.get_batch(gets, client)).await,
             ChunkRequest::Delete { drive, chunks } => self.delete(drive, chunks).await,
             ChunkRequest::List { drive, epoch, after, limit } => self.list(drive, epoch, after, limit).await,
             ChunkRequest::Stats => Ok(ChunkReply::Stats(self.stats().await)),
         };
         (reply.unwrap_or_else(ChunkReply::Error), Bytes::new())
-    }
-
-    /// Whether the drive's last reported free space covers `bytes` in addition to the reserve for rebuilds.
-    fn has_room(&self, drive: DriveId, bytes: usize) -> bool {
-        let settings = self.map.get().settings;
-        let Some(slot) = self.slot(drive) else { return true };
-        let mut latest = slot.latest.lock();
-        let Some(stats) = latest.as_mut() else { return true };
-        let left = stats.free_bytes.saturating_sub(bytes as u64);
-        let has_room = left >= settings.spare_bytes(stats.capacity_bytes);
-        if has_room {
-            // A busy drive reports late, and the cluster group grants space by this estimate meanwhile.
-            stats.free_bytes = left;
-        }
-        has_room
-    }
-
-    /// Stores the chunks concurrently, so that they share a flush.
-    async fn put_batch(
-        &self,
-        chunks: Vec<PutChunk>,
-        mut payload: Bytes,
-        spare: bool,
-    ) -> Result<ChunkReply, ChunkError> {
-        let len = |put: &PutChunk| put.crcs.len() * limits::BLOCK_BYTES;
-        let (count, bytes) = (chunks.len(), chunks.iter().map(len).sum::<usize>());
-        if !(1..=CHUNKS_PER_BATCH).contains(&count) || bytes != payload.len() {
-            let reason = format!("a batch of {count} chunks with checksums for {bytes} of {} bytes", payload.len());
-            return Err(ChunkError::Invalid { reason });
-        }
-        let mut puts = Vec::with_capacity(count);
-        for put in chunks {
-            let chunk = payload.split_to(len(&put));
-            puts.push(self.put(put, chunk, spare));
-        }
-        Ok(ChunkReply::PutBatch(futures::future::join_all(puts).await))
-    }
-
-    /// With `spare`, the chunk may use the space that is reserved for rebuilds.
-    async fn put(&self, put: PutChunk, payload: Bytes, spare: bool) -> Result<Receipt, ChunkError> {
-        let PutChunk { drive, stripe, index, geometry, epoch, crcs } = put;
-        let bytes = payload.len();
-        if !spare && !self.has_room(drive, bytes) {
-            return Err(ChunkError::NoSpace { drive });
-        }
-        if bytes == 0 || !bytes.is_multiple_of(limits::BLOCK_BYTES) || bytes > limits::CHUNK_MAX_BYTES {
-            return Err(ChunkError::Invalid { reason: format!("a chunk of {bytes} bytes") });
-        }
-        if usize::from(index) >= geometry.width() {
-            return Err(ChunkError::Invalid { reason: format!("chunk {index} of a {geometry} stripe") });
-        }
-        let key: ChunkKey = (stripe, index);
-        let sample = header::sample(key, &payload);
-        let keeps_none = |slot: Arc<Slot>| {
-            slot.latest.lock().as_ref().is_some_and(|it| self.map.get().settings.spare_bytes(it.capacity_bytes) == 0)
-        };
-        let uses_reserve = spare && self.slot(drive).is_some_and(keeps_none);
-        let chunk = ChunkPut { key, geometry, epoch, payload, crcs, uses_reserve };
-        let _stays = self.enter(drive, epoch).await;
-        // The writer used an old map. The chunk would be leaked on a drive that may already have been found empty.
-        if epoch <= self.map.epoch() && !self.may_have(drive, key) {
-            return Err(ChunkError::NotItsSlot { drive, stripe, index });
-        }
-        self.working(drive)?.put(chunk).await.map_err(|error| chunk_error(drive, error))?;
-        self.damage.mark_repaired(drive, key);
-        if let Some((slot, sample)) = self.slot(drive).zip(sample) {
-            slot.header.note_written(sample);
-        }
-        Ok(self.receipt_key.sign_receipt(drive, stripe, index, bytes as u32))
     }
 
     /// Reads a whole chunk of `chunk_bytes` and verifies its checksums.
@@ -396,12 +329,7 @@ impl Drives {
         false
     }
 
-    async fn delete(
-        &self,
-        drive: DriveId,
-        chunks: Vec<(forebay_types::StripeId, u8)>,
-    ) -> Result<ChunkReply, ChunkError> {
-        let keys = chunks;
+    async fn delete(&self, drive: DriveId, keys: Vec<ChunkKey>) -> Result<ChunkReply, ChunkError> {
         self.working(drive)?.delete(keys).await.map_err(|error| chunk_error(drive, error))?;
         Ok(ChunkReply::Deleted)
     }
@@ -410,7 +338,7 @@ impl Drives {
         &self,
         drive: DriveId,
         epoch: Epoch,
-        after: Option<(forebay_types::StripeId, u8)>,
+        after: Option<ChunkKey>,
         limit: u32,
     ) -> Result<ChunkReply, ChunkError> {
         let _stays = self.enter(drive, epoch).await;

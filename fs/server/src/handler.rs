@@ -281,7 +281,7 @@ impl Inner {
                     }
                 };
                 match &reply {
-                    ChunkReply::Got { .. } => served(Operation::Read, payload.len()),
+                    ChunkReply::Got { .. } | ChunkReply::GotBatch(_) => served(Operation::Read, payload.len()),
                     ChunkReply::Put(_) => served(Operation::Write, received),
                     ChunkReply::PutBatch(results) => {
                         let stored = results.iter().flatten().map(|receipt| receipt.chunk_bytes as usize);

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// Most chunks in a [`ChunkRequest::PutBatch`]: as many full-size chunks as fit in one payload.
 pub const CHUNKS_PER_BATCH: usize = limits::PAYLOAD_MAX_BYTES / limits::CHUNK_MAX_BYTES;
+/// Most ranges in a [`ChunkRequest::GetBatch`].
+pub const GETS_PER_BATCH: usize = 64;
 /// Allocations of at least this many stripes are laid out for batching: each run of [`CHUNKS_PER_BATCH`] stripes shares
 /// a placement group.
 pub const BATCH_ALLOCATION_STRIPES: u32 = 64;
@@ -55,6 +57,21 @@ pub enum ChunkRequest {
         /// Whether each is a [`Self::PutSpare`] instead of a [`Self::Put`].
         spare: bool,
     },
+    /// Up to [`GETS_PER_BATCH`] of [`Self::Get`], for any drives of the host, whose blocks fit in one payload. Each
+    /// succeeds or fails independently.
+    GetBatch(Vec<GetChunk>),
+}
+
+impl ChunkRequest {
+    /// The ranges that it reads.
+    #[must_use]
+    pub fn gets(&self) -> &[GetChunk] {
+        match self {
+            Self::Get(get) | Self::GetChecked(get) => std::slice::from_ref(get),
+            Self::GetBatch(gets) => gets,
+            _ => &[],
+        }
+    }
 }
 
 /// A chunk to store.
@@ -75,7 +92,7 @@ pub struct PutChunk {
 }
 
 /// Blocks to read.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize, Debug)]
 pub struct GetChunk {
     /// The drive.
     pub drive: DriveId,
@@ -87,6 +104,14 @@ pub struct GetChunk {
     pub first_block: u32,
     /// Number of blocks.
     pub blocks: u32,
+}
+
+impl GetChunk {
+    /// The size of its blocks.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.blocks as usize * limits::BLOCK_BYTES
+    }
 }
 
 /// A drive's reply.
@@ -114,6 +139,8 @@ pub enum ChunkReply {
     Error(ChunkError),
     /// The result of each chunk of a batch, in order.
     PutBatch(Vec<Result<Receipt, ChunkError>>),
+    /// The checksums or the error of each range of a batch, in order. The payload holds the blocks of those that were read.
+    GotBatch(Vec<Result<Vec<u32>, ChunkError>>),
 }
 
 /// A drive's confirmation that a chunk is durable, signed with the cluster key. A shard commits no new stripe without

@@ -141,7 +141,15 @@ impl Request for TierRequest {
     }
 }
 
-impl Request for ChunkRequest {}
+impl Request for ChunkRequest {
+    fn level(&self) -> Level {
+        match self {
+            Self::GetBatch(_) => Level::NEWEST,
+            _ => Level::SERVING,
+        }
+    }
+}
+
 impl Request for LockRequest {}
 impl Request for PeerAction {}
 impl Request for TaskSpec {}

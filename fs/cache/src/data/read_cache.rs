@@ -115,8 +115,12 @@ impl ReadCacheLookup {
         found
     }
 
+    /// Whether all of a range is cached. Counts as neither a hit nor a miss.
+    pub fn contains(&self, stripe: StripeId, range: Range<u32>) -> bool {
+        self.stripes.lock(&stripe).get(&stripe).is_some_and(|pieces| covering(pieces, &range).is_some())
+    }
+
     /// Whether a place is still valid: its segment has not been evicted.
-    #[must_use]
     pub fn has(&self, place: Place) -> bool {
         // The caller's read of the file must be complete before this check.
         fence(SeqCst);
@@ -145,7 +149,6 @@ pub struct ReadCacheIndex {
 
 impl ReadCacheIndex {
     /// Creates the index for a file of `bytes` bytes, at least [`LEAST_BYTES`].
-    #[must_use]
     pub fn new(bytes: u64) -> Self {
         let segment_bytes = (bytes / SEGMENTS).clamp(SEGMENT_BYTES.start, SEGMENT_BYTES.end);
         let segment_bytes = segment_bytes / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
@@ -161,7 +164,6 @@ impl ReadCacheIndex {
     }
 
     /// The part of the index that readers use.
-    #[must_use]
     pub fn lookup(&self) -> Arc<ReadCacheLookup> {
         self.lookup.clone()
     }
@@ -172,7 +174,6 @@ impl ReadCacheIndex {
     }
 
     /// The parts of a range that are not cached.
-    #[must_use]
     pub fn gaps(&self, stripe: StripeId, range: Range<u32>) -> Vec<Range<u32>> {
         let mut gaps = Vec::new();
         let mut at = range.start;
@@ -248,7 +249,6 @@ impl ReadCacheIndex {
     }
 
     /// Whether a place is still valid: its segment has not been evicted.
-    #[must_use]
     pub fn has(&self, place: Place) -> bool {
         self.lookup.has(place)
     }
@@ -285,7 +285,6 @@ impl ReadCacheIndex {
     }
 
     /// Occupancy and hit statistics.
-    #[must_use]
     pub fn usage(&self) -> ReadCacheStatus {
         ReadCacheStatus {
             capacity_bytes: self.capacity(),

@@ -14,6 +14,8 @@ const STREAM_GAP_BYTES: u64 = 2 * MIB;
 /// Read-ahead starts after this many bytes from the start of a file, or from anywhere else.
 const FROM_START_BYTES: u64 = MIB / 4;
 const FROM_ELSEWHERE_BYTES: u64 = 2 * MIB;
+/// A window of twice such a size advances by it, so that it takes whole batches of stripes with 8 or 4 data chunks.
+const BATCH_STEPS_BYTES: [u64; 2] = [8 * MIB, 4 * MIB];
 
 /// The reads of one reader of one file.
 #[derive(Debug)]
@@ -28,19 +30,16 @@ pub struct SequentialStream {
 
 impl SequentialStream {
     /// A stream whose first read will be at `offset`.
-    #[must_use]
     pub fn new(offset: u64) -> Self {
         Self { start: offset, next: offset, read_bytes: 0, fetched_to: 0 }
     }
 
     /// The end of the farthest read.
-    #[must_use]
     pub fn position(&self) -> u64 {
         self.next
     }
 
     /// How far a read at `offset` is from the stream's position, if it can belong to the stream.
-    #[must_use]
     pub fn distance(&self, offset: u64) -> Option<u64> {
         let earliest = self.next.saturating_sub(STREAM_BEHIND_BYTES).max(self.start.saturating_sub(STREAM_GAP_BYTES));
         (earliest..=self.next.saturating_add(STREAM_GAP_BYTES)).contains(&offset).then(|| offset.abs_diff(self.next))
@@ -68,7 +67,8 @@ impl SequentialStream {
             return None;
         }
         let own_end = read.end().checked_next_multiple_of(PAGE_BYTES).unwrap_or(u64::MAX);
-        let end = own_end.max(read.end().saturating_add(ahead) / MIB * MIB);
+        let step = BATCH_STEPS_BYTES.into_iter().find(|step| 2 * step <= ahead).unwrap_or(MIB);
+        let end = own_end.max(read.end().saturating_add(ahead) / step * step);
         let wanted = ByteRange::between(self.fetched_to.max(read.offset / PAGE_BYTES * PAGE_BYTES), end);
         self.fetched_to = self.fetched_to.max(end);
         (!wanted.is_empty()).then_some(wanted)

@@ -21,6 +21,7 @@ fn a_stream_fetches_each_byte_once_and_stays_a_window_ahead() {
         let ranges = fetched(offsets, HALF, false);
         assert_eq!((ranges[0].offset, ranges.last().unwrap().end()), (HALF, 108 * MIB));
         assert!(ranges.windows(2).all(|pair| pair[0].end() == pair[1].offset && pair[1].offset % MIB == 0));
+        assert!(ranges.iter().all(|range| range.offset < 12 * MIB || range.len == 4 * MIB), "{ranges:?}");
     }
 }
 

@@ -23,6 +23,7 @@ use self::readers::{Held, Readers};
 use crate::cluster::RetryBudget;
 use crate::read::around::{spans, stored_range};
 use crate::read::fetcher::Fetcher;
+use crate::stripe::Stripes;
 
 /// Smaller reads are not announced: the kernel merges those of a stream.
 const MIN_READ_BYTES: u64 = 32 << 10;
@@ -61,6 +62,13 @@ impl Prefetched {
             block.data.wait().await;
         }
     }
+}
+
+/// A block of a stripe that has yet to be fetched.
+struct Added {
+    at: StripeRef,
+    len: u32,
+    block: Arc<Block>,
 }
 
 /// The sequential readers of a client.
@@ -144,12 +152,19 @@ impl Fetcher {
             }
         };
         let (mut held, reads) = (Vec::new(), if keep == Keep::UntilRead { 1 } else { 2 });
-        for Gathered { source, span, parts } in self.gather(&extents(wanted).await.unwrap_or_default()) {
-            self.fetch_part(ino, &source, |range, block| {
+        let (gathered, mut added) = (self.gather(&extents(wanted).await.unwrap_or_default()), Vec::new());
+        for Gathered { source, span, parts } in gathered {
+            self.fetch_part(ino, &source, &mut added, |range, block| {
                 let range = if parts.len() == 1 { range } else { span };
                 held.push(Held { range, unread: range.len * reads, block });
             });
         }
+        let is_on_node = |it: &Added| {
+            self.read_cache.get().is_some_and(|cache| cache.has(it.at.stripe, it.at.offset..it.at.offset + it.len))
+        };
+        let from_drives = added.iter().filter(|it| !is_on_node(it)).map(|it| (it.at, it.len));
+        let stripes = self.stripes.reading_ahead().in_batches(from_drives);
+        self.fetch_added(added, &stripes);
         let mut readers = self.read_ahead.readers.lock(ino);
         let Some(reader) = readers.with_id(file, id) else { return self.while_active(Vec::new()) };
         reader.held.extend(held);
@@ -169,10 +184,16 @@ impl Fetcher {
         Prefetched(blocks)
     }
 
-    /// Starts fetching an extent, and passes each of its blocks to `hold`, with the bytes of the file that it is for.
-    fn fetch_part(&self, ino: InodeId, part: &Extent, mut hold: impl FnMut(ByteRange, Arc<Block>)) {
+    /// Passes each block of an extent to `hold`, with the bytes of the file that it is for. Starts fetching cold data.
+    fn fetch_part(
+        &self,
+        ino: InodeId,
+        part: &Extent,
+        added: &mut Vec<Added>,
+        mut hold: impl FnMut(ByteRange, Arc<Block>),
+    ) {
         if let Some((at, len)) = stored_range(part) {
-            self.stripe_blocks(at, len).into_iter().for_each(|block| hold(part.range, block));
+            self.stripe_blocks(at, len, added).into_iter().for_each(|block| hold(part.range, block));
         } else if let Location::Object(object) = &part.location {
             for done in (0..part.range.len).step_by(limits::COLD_READ_BYTES as usize) {
                 let range = ByteRange::new(
@@ -187,15 +208,21 @@ impl Fetcher {
         }
     }
 
-    /// The blocks with these bytes of a stripe. Starts fetching them unless another reader has.
-    fn stripe_blocks(&self, at: StripeRef, len: u32) -> Vec<Arc<Block>> {
+    /// The blocks with these bytes of a stripe. Unless another reader has them, they go into `added` to be fetched.
+    fn stripe_blocks(&self, at: StripeRef, len: u32, added: &mut Vec<Added>) -> Vec<Arc<Block>> {
         let (source, range) = (Source::Stripe(at.stripe), u64::from(at.offset)..u64::from(at.offset + len));
         self.blocks.covering(&source, range.clone()).unwrap_or_else(|| {
             let block = self.blocks.add(source, range);
-            let (this, fetched) = (self.clone(), block.clone());
-            tokio::spawn(async move { drop(fetched.data.set(this.fetch_ahead(at, len).await)) });
+            added.push(Added { at, len, block: block.clone() });
             vec![block]
         })
+    }
+
+    fn fetch_added(&self, added: Vec<Added>, stripes: &Stripes) {
+        for Added { at, len, block } in added {
+            let (this, stripes) = (self.clone(), stripes.clone());
+            tokio::spawn(async move { drop(block.data.set(this.fetch_ahead(&stripes, at, len).await)) });
+        }
     }
 
     fn object_block(&self, object: ObjectRef, ino: InodeId, range: ByteRange) -> Arc<Block> {
@@ -211,7 +238,9 @@ impl Fetcher {
 
     /// Starts fetching the hot data of these extents, with one request for all that share a stripe.
     pub fn prefetch_stripes<'a>(&self, extents: impl Iterator<Item = &'a Extent>) -> Prefetched {
-        let blocks = spans(extents).into_iter().flat_map(|(at, len)| self.stripe_blocks(at, len)).collect();
+        let mut added = Vec::new();
+        let blocks = spans(extents).into_iter().flat_map(|(at, len)| self.stripe_blocks(at, len, &mut added)).collect();
+        self.fetch_added(added, &self.stripes.reading_ahead());
         self.while_active(blocks)
     }
 

@@ -185,17 +185,14 @@ impl Fetcher {
     }
 
     /// Makes one attempt to read stripe data ahead of a reader.
-    pub async fn fetch_ahead(&self, at: StripeRef, len: u32) -> Option<Vec<Bytes>> {
+    pub async fn fetch_ahead(&self, stripes: &Stripes, at: StripeRef, len: u32) -> Option<Vec<Bytes>> {
         let cached = self.read_around.data.find(at.stripe, &(at.offset..at.offset + len));
         if cached.is_some() {
             return cached;
         }
         match self.fetch_from_read_cache(at, len).await {
             Some(kept) => Some(vec![kept]),
-            None => {
-                let once = &mut RetryBudget::new(Duration::ZERO);
-                self.fetch_from_drives(&self.stripes.reading_ahead(), at, len, once).await.ok()
-            }
+            None => self.fetch_from_drives(stripes, at, len, &mut RetryBudget::new(Duration::ZERO)).await.ok(),
         }
     }
 

@@ -61,6 +61,11 @@ impl ReadCache {
         stripe.class() != LifetimeClass::Job && !self.shared.failed.load(Ordering::Relaxed)
     }
 
+    /// Whether all of a stripe range is cached.
+    pub fn has(&self, stripe: StripeId, range: Range<u32>) -> bool {
+        self.takes(stripe) && self.shared.lookup.contains(stripe, range)
+    }
+
     /// Reads a stripe range, if all of it is cached.
     pub async fn read(&self, stripe: StripeId, range: Range<u32>) -> Option<Bytes> {
         if !self.takes(stripe) {

@@ -326,15 +326,18 @@ impl<'a> Principal<'a> {
 
     fn chunk(&self, request: &ChunkRequest) -> Verdict {
         let put = |stripe: StripeId| self.writable(FsId(stripe.tag())).map(drop);
+        let get = |stripe: StripeId| {
+            let tag = stripe.tag();
+            // The first test is the common case, and needs no walk over all filesystems.
+            let is_own = self.policy.filesystem(FsId(tag)).is_some_and(|fs| self.export(fs).is_some());
+            match is_own || self.exports().any(|export| export.fs.read_set.contains(&tag)) {
+                true => Ok(()),
+                false => Err(self.not_exported(&stripe.to_string())),
+            }
+        };
         match request {
-            ChunkRequest::Get(get) | ChunkRequest::GetChecked(get) => {
-                let tag = get.stripe.tag();
-                // The first test is the common case, and needs no walk over all filesystems.
-                let is_own = self.policy.filesystem(FsId(tag)).is_some_and(|fs| self.export(fs).is_some());
-                match is_own || self.exports().any(|export| export.fs.read_set.contains(&tag)) {
-                    true => Ok(()),
-                    false => Err(self.not_exported(&get.stripe.to_string())),
-                }
+            ChunkRequest::Get(_) | ChunkRequest::GetChecked(_) | ChunkRequest::GetBatch(_) => {
+                request.gets().iter().try_for_each(|it| get(it.stripe))
             }
             ChunkRequest::Put(chunk) => put(chunk.stripe),
             ChunkRequest::PutBatch { chunks, spare: false } => chunks.iter().try_for_each(|chunk| put(chunk.stripe)),

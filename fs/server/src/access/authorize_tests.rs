@@ -2,7 +2,8 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use forebay_golden::samples;
-use forebay_types::{Cred, Epoch, InodeId, OpId, Quota, ShardId};
+use forebay_types::{Cred, DriveId, Epoch, InodeId, OpId, Quota, ShardId};
+use forebay_wire::chunk::GetChunk;
 use forebay_wire::meta::{LoggedOp, Mutation, XattrWhen};
 use serde::de::DeserializeOwned;
 
@@ -109,7 +110,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
     WITH_RULES.into_iter().for_each(|role| check(&[], role, &[]));
     let reads = [
         ("cluster", "OpenSession MountRule Snapshots ReportActivity DataKeys"),
-        ("chunk", "Get GetChecked"),
+        ("chunk", "Get GetChecked GetBatch"),
         ("lock", "LockRequest"),
         ("meta", "Read Mutate"),
         (
@@ -232,4 +233,16 @@ fn no_credential_changes_a_capacity_or_the_settings_in_attributes() {
             );
         }
     }
+}
+
+#[test]
+fn every_range_of_a_batch_needs_an_export() {
+    let policy = policy(CredentialRole::Node, &[rule(true)]);
+    let who = Principal::of(&policy, 0, ADDRESS.into()).unwrap();
+    let get = |fs| {
+        let (drive, stripe) = (DriveId(1), StripeId(1).tagged(FsId(fs)));
+        GetChunk { drive, stripe, index: 0, first_block: 0, blocks: 1 }
+    };
+    let may = |ids: [u32; 3]| who.chunk(&ChunkRequest::GetBatch(ids.map(get).into())).is_ok();
+    assert_eq!([[1, 2, 1], [999, 1, 1], [1, 999, 1], [1, 1, 999]].map(may), [true, false, false, false]);
 }

@@ -3,32 +3,76 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
+use forebay_direct::BufferPool;
 use forebay_drive::ChunkKey;
 use forebay_storage::drive::Drive;
 use forebay_types::{DriveId, limits};
-use forebay_wire::chunk::{ChunkError, GetChunk};
+use forebay_wire::chunk::{ChunkError, ChunkReply, GETS_PER_BATCH, GetChunk};
 
 use super::cache::{Blocks, Lookup, RecordRange};
 use super::{Drives, chunk_error};
 
 impl Drives {
-    /// Only the read of a named `client` may be served from the cache.
-    pub(super) async fn get(&self, get: GetChunk, checked: bool, client: Option<&str>) -> Result<Blocks, ChunkError> {
-        let GetChunk { drive, stripe, index, first_block, blocks } = get;
+    /// Returns the chunk and the blocks of a request, if its drive may serve them.
+    fn range_of(&self, get: &GetChunk) -> Result<(ChunkKey, Range<u32>), ChunkError> {
+        let GetChunk { drive, stripe, index, first_block, blocks } = *get;
         let end = first_block.checked_add(blocks).filter(|_| blocks > 0);
         let Some(end) = end else {
             return Err(ChunkError::Invalid { reason: format!("{blocks} blocks from {first_block} on") });
         };
-        let key: ChunkKey = (stripe, index);
-        if !self.may_have(drive, key) {
+        if !self.may_have(drive, (stripe, index)) {
             return Err(ChunkError::NotFound { drive, stripe, index });
         }
-        let working = self.working(drive)?;
+        Ok(((stripe, index), first_block..end))
+    }
+
+    /// Only the read of a named `client` may be served from the cache.
+    pub(super) async fn get(&self, get: GetChunk, checked: bool, client: Option<&str>) -> Result<Blocks, ChunkError> {
+        let ((key, blocks), working) = (self.range_of(&get)?, self.working(get.drive)?);
         if client.is_some_and(|client| self.readers.note(&get, client)) {
             // Unboxed, it would enlarge the future of every request.
-            return Box::pin(self.read_shared(drive, &working, key, first_block..end)).await;
+            return Box::pin(self.read_shared(get.drive, &working, key, blocks)).await;
         }
-        self.read(drive, &working, key, first_block..end, checked).await
+        self.read(get.drive, &working, key, blocks, checked).await
+    }
+
+    /// Answers each range as [`Self::get`] does.
+    pub(super) async fn get_batch(&self, gets: Vec<GetChunk>, client: Option<&str>) -> (ChunkReply, Bytes) {
+        let (count, bytes) = (gets.len(), gets.iter().map(GetChunk::bytes).fold(0, usize::saturating_add));
+        if !(1..=GETS_PER_BATCH).contains(&count) || bytes > limits::PAYLOAD_MAX_BYTES {
+            let reason = format!("a batch of {count} ranges with {bytes} bytes");
+            return (ChunkReply::Error(ChunkError::Invalid { reason }), Bytes::new());
+        }
+        if let Some((crcs, payload)) = self.read_together(&gets, client).await {
+            return (ChunkReply::GotBatch(crcs.into_iter().map(Ok).collect()), payload);
+        }
+        let reads = futures::future::join_all(gets.into_iter().map(|get| self.get(get, false, client))).await;
+        let bytes: usize = reads.iter().flatten().map(|(_, blocks)| blocks.len()).sum();
+        let mut payload = BufferPool::global().take(bytes);
+        reads.iter().flatten().for_each(|(_, blocks)| payload.extend_from_slice(blocks));
+        BufferPool::global().count_copy(bytes);
+        let results = reads.into_iter().map(|read| read.map(|(crcs, _)| crcs));
+        (ChunkReply::GotBatch(results.collect()), payload.freeze())
+    }
+
+    /// Reads a batch into one buffer, if all its ranges are on one drive, and none is cached or fails.
+    async fn read_together(&self, gets: &[GetChunk], client: Option<&str>) -> Option<(Vec<Vec<u32>>, Bytes)> {
+        let (drive, mut ranges) = (gets.first()?.drive, Vec::with_capacity(gets.len()));
+        for get in gets {
+            let range = self.range_of(get).ok()?;
+            if get.drive != drive || client.is_some_and(|client| self.readers.note(get, client)) {
+                return None;
+            }
+            ranges.push(range);
+        }
+        self.read_inline(&self.working(drive).ok()?, &ranges).await
+    }
+
+    async fn read_inline(&self, working: &Drive, ranges: &[(ChunkKey, Range<u32>)]) -> Option<(Vec<Vec<u32>>, Bytes)> {
+        let read = working.fetch_inline(self.rings.as_ref()?, ranges).await?;
+        self.inline_reads.fetch_add(1, Ordering::Relaxed);
+        Some(read)
     }
 
     async fn read_shared(
@@ -72,11 +116,8 @@ impl Drives {
         blocks: Range<u32>,
         checked: bool,
     ) -> Result<Blocks, ChunkError> {
-        if let Some(rings) = self.rings.as_ref().filter(|_| !checked)
-            && let Some(read) = working.fetch_inline(rings, key, blocks.clone()).await
-        {
-            self.inline_reads.fetch_add(1, Ordering::Relaxed);
-            return Ok((read.crcs, read.payload));
+        if !checked && let Some((mut crcs, payload)) = self.read_inline(working, &[(key, blocks.clone())]).await {
+            return Ok((crcs.remove(0), payload));
         }
         let read = if checked { working.get(key, blocks).await } else { working.fetch(key, blocks).await };
         match read {

@@ -44,10 +44,7 @@ impl ClientLoad {
 impl Member {
     /// The load to which a request adds. Clients write only to hot drives.
     pub(crate) fn load_of(&self, request: &ChunkRequest) -> &ClientLoad {
-        let class = match request {
-            ChunkRequest::Get(get) | ChunkRequest::GetChecked(get) => self.map.get().drive_class(get.drive),
-            _ => DriveClass::Hot,
-        };
+        let class = request.gets().first().map_or(DriveClass::Hot, |get| self.map.get().drive_class(get.drive));
         &self.load[class as usize]
     }
 

@@ -166,7 +166,7 @@ async fn a_stream_that_fills_the_drives_is_stopped_with_enospc() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn put_batch_rejects_malformed_requests_and_checks_each_chunk() {
+async fn malformed_batches_are_rejected_and_each_chunk_has_its_own_result() {
     let world = Testbed::start(Plan::THREE).await;
     let cluster = world.cluster("writer");
     let (map, peer) = (cluster.map().await.unwrap(), cluster.peer(&world.addresses()[0]));
@@ -179,7 +179,7 @@ async fn put_batch_rejects_malformed_requests_and_checks_each_chunk() {
     };
     let send = async |chunks: Vec<PutChunk>, blocks: usize| {
         let request = ChunkRequest::PutBatch { chunks, spare: false };
-        call_chunk(&peer, &request, block.repeat(blocks).into(), TIMEOUT).await.unwrap().0
+        call_chunk(&peer, &request, Bytes::from(block.repeat(blocks)), TIMEOUT).await.unwrap().0
     };
     for (chunks, blocks) in [(0, 0), (2, 1), (2, 3), (5, 5)] {
         let reply = send((0..chunks).map(put).collect(), blocks).await;
@@ -190,4 +190,17 @@ async fn put_batch_rejects_malformed_requests_and_checks_each_chunk() {
     let ChunkReply::PutBatch(results) = reply else { panic!("{reply:?}") };
     let stored: Vec<_> = results.iter().map(|result| result.as_ref().ok().map(|receipt| receipt.stripe)).collect();
     assert_eq!(stored, [Some(put(1).stripe), None, Some(put(3).stripe)]);
+
+    let get = async |numbers: &[u64], blocks: u32| {
+        let range = |n: &u64| GetChunk { drive, stripe: put(*n).stripe, index, first_block: 0, blocks };
+        let request = ChunkRequest::GetBatch(numbers.iter().map(range).collect());
+        call_chunk(&peer, &request, Bytes::new(), TIMEOUT).await.unwrap()
+    };
+    for (numbers, blocks) in [(&[][..], 1), (&[1; 65], 1), (&[1; 5], 64)] {
+        assert!(matches!(get(numbers, blocks).await.0, ChunkReply::Error(ChunkError::Invalid { .. })));
+    }
+    let (found, missing) = (Ok(put(1).crcs), Err(ChunkError::NotFound { drive, stripe: put(2).stripe, index }));
+    let both = Bytes::from(block.repeat(2));
+    assert!(get(&[1, 3], 1).await == (ChunkReply::GotBatch(vec![found.clone(); 2]), both.clone()));
+    assert!(get(&[1, 2, 3], 1).await == (ChunkReply::GotBatch(vec![found.clone(), missing, found]), both));
 }

@@ -28,8 +28,8 @@ pub(super) const IN_FLIGHT_MAX: usize = 128;
 /// A device operation.
 #[derive(Debug)]
 pub(super) enum Io {
-    /// Write `buffer` and then `payload` at file offset `at`. The payload must be empty or block-aligned.
-    Write { at: u64, buffer: AlignedBuffer, payload: Bytes },
+    /// Write the block-aligned `parts`, one after the other, at file offset `at`.
+    Write { at: u64, parts: Vec<Bytes> },
     /// Fill `buffer` from file offset `at`.
     Read { at: u64, buffer: AlignedBuffer },
     /// Make completed writes durable.

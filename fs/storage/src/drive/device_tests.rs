@@ -29,6 +29,10 @@ fn engines() -> Vec<(&'static str, Box<dyn Device>, tempfile::NamedTempFile)> {
     engines
 }
 
+fn write(at: u64, parts: &[&[u8]]) -> Io {
+    Io::Write { at, parts: parts.iter().map(|part| BufferPool::global().copy_in(part)).collect() }
+}
+
 fn finish(device: &mut dyn Device, wanted: usize) -> Vec<Completion> {
     let mut ended = Vec::new();
     let deadline = Instant::now() + Duration::from_secs(60);
@@ -43,8 +47,7 @@ fn finish(device: &mut dyn Device, wanted: usize) -> Vec<Completion> {
 fn written_data_reads_back() {
     for (engine, mut device, _file) in engines() {
         for n in 0..300u64 {
-            let buffer = AlignedBuffer::of(&[&[n as u8; 8192]]);
-            device.begin(n, Io::Write { at: n * 8192, buffer, payload: Bytes::new() });
+            device.begin(n, write(n * 8192, &[&[n as u8; 8192]]));
         }
         let failure = finish(&mut *device, 300).into_iter().find_map(|completion| completion.result.err());
         assert!(failure.is_none(), "{engine}: {failure:?}");
@@ -67,7 +70,7 @@ fn vectored_write_reads_back_into_pool_and_heap_buffers() {
     for (engine, mut device, _file) in engines() {
         for n in 1..=8_u8 {
             let (at, head, payload) = (u64::from(n) * BYTES as u64, [n; 4096], vec![!n; BYTES - 4096]);
-            device.begin(0, Io::Write { at, buffer: AlignedBuffer::of(&[&head]), payload: pool.copy_in(&payload) });
+            device.begin(0, write(at, &[&head, &payload[..8192], &payload[8192..]]));
             assert!(finish(&mut *device, 1).remove(0).result.unwrap().is_none());
             device.begin(1, Io::Read { at, buffer: pool.take_for_overwrite(BYTES) });
             device.begin(2, Io::Read { at, buffer: AlignedBuffer::zeroed(BYTES) });
@@ -87,7 +90,7 @@ fn unpollable_file_falls_back_to_interrupts() {
         forebay_skip::skip!("io-uring", "the kernel refuses a polled ring");
     };
     assert!(polled::try_out(&file).is_none());
-    device.begin(1, Io::Write { at: 0, buffer: AlignedBuffer::of(&[&[7; 4096]]), payload: Bytes::new() });
+    device.begin(1, write(0, &[&[7; 4096]]));
     finish(&mut *device, 1).remove(0).result.unwrap();
     device.begin(2, Io::Read { at: 0, buffer: AlignedBuffer::zeroed(4096) });
     assert_eq!(finish(&mut *device, 1).remove(0).result.unwrap().unwrap().as_ref(), [7; 4096]);

@@ -320,9 +320,10 @@ async fn full_drive_reports_no_space_and_keeps_its_chunks() {
         let (drive, _) = bench.open(engine);
         let mut stored = 0;
         let refused = loop {
-            match drive.put(chunk(key(stored), 2, 64)).await {
-                Ok(()) => stored += 1,
-                Err(error) => break error,
+            let results = drive.put_all((stored..stored + 5).map(|n| chunk(key(n), 2, 64)).collect()).await;
+            stored += results.iter().take_while(|result| result.is_ok()).count() as u64;
+            if let Some(error) = results.into_iter().find_map(Result::err) {
+                break error;
             }
         };
         assert_eq!(refused, DriveError::NoSpace { path: bench.path.clone() });

@@ -23,6 +23,7 @@ use super::discard::Discarder;
 use super::error::DriveError;
 use super::inline::DriveView;
 use super::rows::RowWriter;
+use super::writes::{self, DeviceWrite, FlushPacer, Records};
 use super::{ChunkRead, DriveFigures, IO_DEADLINE};
 
 /// How much longer an overdue operation gets. After a pause of the process or its machine, all in flight are overdue.
@@ -48,7 +49,7 @@ impl<T> Reply<T> {
 
 /// A request to the engine thread.
 pub(super) enum Request {
-    Put(ChunkPut, Reply<Result<(), DriveError>>),
+    Put(Vec<(ChunkPut, Reply<Result<(), DriveError>>)>),
     Get(ChunkKey, BlockSelection, Reply<Result<ChunkRead, DriveError>>),
     Delete(Vec<ChunkKey>, Reply<Result<(), DriveError>>),
     List(Option<ChunkKey>, usize, bool, Reply<(Vec<ChunkKey>, bool)>),
@@ -85,7 +86,7 @@ struct InFlightRead {
 
 /// The purpose of a device operation.
 enum IoPurpose {
-    Write(u64),
+    Write(Records),
     Flush,
     Read(ReadNumber, usize),
 }
@@ -110,6 +111,7 @@ pub(super) struct Engine {
     readings: HashMap<ReadNumber, InFlightRead>,
     /// Device operations in flight with their start times, oldest first.
     io_purposes: BTreeMap<u64, (Instant, IoPurpose)>,
+    pacer: FlushPacer,
     last_op: OpNumber,
     last_io_id: u64,
     state: State,
@@ -139,6 +141,7 @@ impl Engine {
             waiting: BTreeMap::new(),
             readings: HashMap::new(),
             io_purposes: BTreeMap::new(),
+            pacer: FlushPacer::default(),
             last_op: 0,
             last_io_id: 0,
             state: State::Open,
@@ -169,7 +172,8 @@ impl Engine {
             if matches!(self.state, State::Closed) {
                 return;
             }
-            if let Err(error) = self.device.wait(Duration::from_secs(1), &mut ended) {
+            let most = self.pacer.delay(self.device.now()).unwrap_or(Duration::from_secs(1));
+            if let Err(error) = self.device.wait(most, &mut ended) {
                 self.give_up(&format!("waiting for the device: {error}"));
                 return;
             }
@@ -177,6 +181,9 @@ impl Engine {
                 self.complete(completion);
             }
             let now = self.device.now();
+            for number in self.pacer.release(now) {
+                self.step(Input::WriteDone { number, ok: true });
+            }
             let oldest = self.io_purposes.first_key_value();
             let is_overdue = oldest.is_some_and(|(_, (since, _))| now.duration_since(*since) > IO_DEADLINE);
             overdue_since = is_overdue.then(|| overdue_since.unwrap_or_else(Instant::now));
@@ -241,9 +248,14 @@ impl Engine {
             }
             // Dropping the reply makes the caller return `Closed`.
             Request::Put(..) | Request::Get(..) | Request::Delete(..) if !is_open => {}
-            Request::Put(chunk, reply) => {
-                self.waiting.insert(op, PendingRequest::Change(chunk.key, reply));
-                self.step(Input::Put(op, chunk));
+            Request::Put(chunks) => {
+                let mut effects = Vec::new();
+                for (chunk, reply) in chunks {
+                    self.last_op += 1;
+                    self.waiting.insert(self.last_op, PendingRequest::Change(chunk.key, reply));
+                    self.shared.core_mut().step(Input::Put(self.last_op, chunk), &mut effects);
+                }
+                self.perform(effects);
             }
             Request::Get(key, wanted, reply) => {
                 self.waiting.insert(op, PendingRequest::Get(key, wanted, reply));
@@ -286,12 +298,12 @@ impl Engine {
 
     fn perform(&mut self, effects: Vec<Effect>) {
         // A rejected read is reported back to the core, which may produce more effects.
-        let mut todo = VecDeque::from(effects);
+        let (mut todo, mut joined) = (VecDeque::from(effects), Vec::new());
         while let Some(effect) = todo.pop_front() {
             match effect {
                 Effect::Write { number, segment, offset, head, payload } => {
                     let at = self.shared.core().layout().segment_offset(segment) + u64::from(offset);
-                    self.begin(IoPurpose::Write(number), write_record(at, &head, payload));
+                    writes::join(&mut joined, number, at, &head, payload);
                 }
                 Effect::Discard(segment) => self.discarder.iter().for_each(|discarder| discarder.begin(segment)),
                 Effect::Flush => self.begin(IoPurpose::Flush, Io::Flush),
@@ -307,6 +319,10 @@ impl Engine {
                 }
                 Effect::Done(op, result) => self.answer(op, result.map(|_| ())),
             }
+        }
+        for DeviceWrite { at, parts, records } in joined {
+            self.pacer.begin(&records);
+            self.begin(IoPurpose::Write(records), Io::Write { at, parts });
         }
     }
 
@@ -365,9 +381,13 @@ impl Engine {
         *count += 1;
         *sum_us += took_us;
         match io_purpose {
-            IoPurpose::Write(number) => {
-                let ok = self.note("write", result.map(drop));
-                self.step(Input::WriteDone { number, ok });
+            IoPurpose::Write(records) => {
+                if self.note("write", result.map(drop)) {
+                    return self.pacer.complete(records);
+                }
+                for number in records.numbers {
+                    self.step(Input::WriteDone { number, ok: false });
+                }
             }
             IoPurpose::Flush => {
                 let ok = self.note("flush", result.map(drop));
@@ -486,13 +506,6 @@ impl Engine {
 /// Returns a pool buffer of `len` bytes with stale contents. The caller must overwrite all of it.
 fn buffer(len: usize) -> AlignedBuffer {
     BufferPool::global().take_for_overwrite(len)
-}
-
-/// Builds the write of a header and its payload. The payload is copied only if it is unaligned.
-fn write_record(at: u64, head: &[u8], payload: Bytes) -> Io {
-    let is_usable = payload.is_empty() || payload.as_ptr().addr().is_multiple_of(BLOCK);
-    let payload = if is_usable { payload } else { BufferPool::global().copy_in(&payload) };
-    Io::Write { at, buffer: buffer(head.len()).filled_with(&[head]), payload }
 }
 
 impl InFlightRead {

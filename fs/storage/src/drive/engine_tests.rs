@@ -1,5 +1,6 @@
 //! Tests what the engine replies, and when, using a device whose flushes the test can hold back.
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use forebay_erasure::crc;
@@ -7,7 +8,8 @@ use forebay_types::{DriveId, Epoch, Geometry, LifetimeClass, PgId, ShardId, Stri
 
 use super::*;
 use crate::drive::device::{self, Waker};
-use crate::drive::{Drive, IoEngine, NewDrive, OpenDrive, create};
+use crate::drive::writes::FLUSH_INTERVAL;
+use crate::drive::{Drive, IoEngine, NewDrive, OpenDrive, ReadRings, create};
 
 /// Timeout for things that should happen immediately.
 const SOON: Duration = Duration::from_secs(30);
@@ -16,6 +18,7 @@ const SOON: Duration = Duration::from_secs(30);
 #[derive(Default)]
 struct Gate {
     shut: bool,
+    fails_writes: bool,
     waiting: Vec<u64>,
     ended: Vec<Completion>,
     /// Simulated elapsed time, advanced only by the test.
@@ -41,6 +44,9 @@ impl Device for Gated {
         let mut gate = self.gate.lock().unwrap();
         if matches!(io, Io::Flush) && gate.shut {
             return gate.waiting.push(id);
+        }
+        if matches!(io, Io::Write { .. }) && gate.fails_writes {
+            return gate.ended.push(Completion { id, result: Err(io::Error::from_raw_os_error(libc::EIO)) });
         }
         drop(gate);
         self.inner.begin(id, io);
@@ -73,10 +79,14 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
+        Self::with_segments(1 << 20)
+    }
+
+    fn with_segments(bytes: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("drive");
         let (cluster, drive) = (Uuid([0xcc; 16]), Uuid([0xdd; 16]));
-        let new = NewDrive { size_bytes: 17 << 20, segment_bytes: Some(1 << 20), drive, cluster, drive_id: DriveId(4) };
+        let new = NewDrive { size_bytes: 13 * bytes, segment_bytes: Some(bytes), drive, cluster, drive_id: DriveId(4) };
         create(&path, &new).unwrap();
         let which = OpenDrive { path, cluster: Some(cluster), engine: IoEngine::Threads };
         let gate = SharedGate::default();
@@ -124,6 +134,15 @@ fn chunk(n: u64) -> ChunkPut {
     let payload = Bytes::from(vec![n as u8; BLOCK]);
     let crcs = crc::block_crcs(&payload);
     ChunkPut { key, geometry: Geometry { data: 4, parity: 2 }, epoch: Epoch(1), payload, crcs, uses_reserve: false }
+}
+
+/// Four chunks of the largest size.
+fn batch(n: u64) -> Vec<ChunkPut> {
+    let large = |n: u64| {
+        let payload = Bytes::from((0..64).map(|block| [(n + 3 * block) as u8; BLOCK]).collect::<Vec<_>>().concat());
+        ChunkPut { crcs: crc::block_crcs(&payload), payload, ..chunk(n) }
+    };
+    (4 * n..4 * n + 4).map(large).collect()
 }
 
 #[tokio::test]
@@ -196,4 +215,81 @@ async fn a_pause_of_the_process_does_not_fail_the_device() {
     bench.drive.stats().await.unwrap();
     bench.open(|| Ok(None)).await;
     put.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+#[expect(clippy::async_yields_async, reason = "a batch is written first, and acknowledged later")]
+async fn a_stream_takes_a_write_per_batch_and_a_flush_per_four_and_delays_no_other_put() {
+    let bench = Bench::with_segments(8 << 20);
+    let operations = async || {
+        let figures = bench.drive.stats().await.unwrap();
+        (figures.times.writes - figures.core.flushes, figures.core.flushes)
+    };
+    // Returns when the batch is written. The clock stands still, so no flush is due to its age.
+    let write = async |n: u64| {
+        let (drive, before) = (bench.drive.clone(), operations().await.0);
+        let put = tokio::spawn(async move { drive.put_all(batch(n)).await });
+        while operations().await.0 == before {}
+        put
+    };
+    let stored = vec![Ok(()); 4];
+    bench.drive.put(chunk(1)).await.unwrap();
+    let before = operations().await;
+    for put in [write(1).await, write(2).await, write(3).await, write(4).await] {
+        assert_eq!(put.await.unwrap(), stored);
+    }
+    // With six drives, that is 1,536 writes and 384 flushes per GiB.
+    assert_eq!(operations().await, (before.0 + 4, before.1 + 1));
+
+    let put = write(5).await;
+    bench.drive.put(chunk(2)).await.unwrap();
+    assert_eq!(put.await.unwrap(), stored);
+    let put = write(6).await;
+    assert!(!put.is_finished());
+    bench.gate.lock().unwrap().passed += FLUSH_INTERVAL;
+    assert_eq!(put.await.unwrap(), stored);
+    bench.gate.lock().unwrap().passed += FLUSH_INTERVAL;
+    assert_eq!(bench.drive.put_all(batch(7)).await, stored, "an idle drive flushes at once");
+}
+
+#[tokio::test]
+async fn a_failed_write_fails_every_chunk_in_it() {
+    let bench = Bench::with_segments(2 << 20);
+    bench.gate.lock().unwrap().fails_writes = true;
+    let results = bench.drive.put_all(batch(1)).await;
+    assert!(results.iter().all(|result| matches!(result, Err(DriveError::Failed { .. }))), "{results:?}");
+    assert_eq!(bench.drive.stats().await.unwrap().core.chunks, 0);
+}
+
+#[tokio::test]
+async fn neighbours_are_read_inline_in_one_operation() {
+    let Ok(rings) = ReadRings::start() else { forebay_skip::skip!("io-uring", "the kernel refuses a ring") };
+    let (bench, chunks) = (Bench::with_segments(2 << 20), batch(1));
+    assert_eq!(bench.drive.put_all(chunks.clone()).await, vec![Ok(()); 4]);
+    let reads = async || bench.drive.stats().await.unwrap().times.reads;
+    let scattered = vec![(2, 5..7), (0, 0..1), (3, 63..64)];
+    // The second time, the checksums of the scattered ranges are cached.
+    for (wanted, operations) in
+        [(Vec::from_iter((0..4).map(|n| (n, 0..64))), 1), (scattered.clone(), 5), (scattered, 3)]
+    {
+        let (mut ranges, mut crcs, mut payload) = (Vec::new(), Vec::new(), Vec::new());
+        for (n, Range { start, end }) in wanted {
+            let chunk: &ChunkPut = &chunks[n];
+            ranges.push((chunk.key, start as u32..end as u32));
+            crcs.push(chunk.crcs[start..end].to_vec());
+            payload.extend_from_slice(&chunk.payload[start * BLOCK..end * BLOCK]);
+        }
+        let until = Instant::now() + SOON;
+        // An inline read declines if the device is late or the drive's thread is busy.
+        let (before, read) = loop {
+            assert!(Instant::now() < until, "{ranges:?} is never read inline");
+            let before = reads().await;
+            if let Some(read) = bench.drive.fetch_inline(&rings, &ranges).await {
+                break (before, read);
+            }
+        };
+        assert!(read == (crcs, Bytes::from(payload)), "{ranges:?}");
+        assert_eq!(reads().await - before, operations, "{ranges:?}");
+    }
+    assert!(bench.drive.fetch_inline(&rings, &[(chunks[0].key, 0..1), (chunk(1).key, 0..1)]).await.is_none());
 }

@@ -16,7 +16,8 @@ use forebay_types::DeviceTimes;
 
 use super::checksums::ChecksumCache;
 use super::engine::Request;
-use super::{ChunkRead, Drive, ReadRings};
+use super::read_rings::DeviceRead;
+use super::{Drive, ReadRings};
 
 /// A read that takes longer is repeated on the drive's thread.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -75,45 +76,67 @@ impl Drive {
         self.ask(|reply| Request::Locate(key, reply)).await.ok()?
     }
 
-    /// [`Self::fetch`] on the calling thread. Returns `None` if the caller has to use that function instead.
-    pub async fn fetch_inline(&self, rings: &ReadRings, key: ChunkKey, blocks: Range<u32>) -> Option<ChunkRead> {
-        let (view, wanted) = (self.shared.view.upgrade()?, BlockSelection { blocks, checked: false });
-        let place = view.locate(key).filter(|place| wanted.are_in(place.info.chunk_bytes))?;
-        let read = self.read_blocks((rings, &view), key, place, &wanted);
-        let (payload, crcs) = tokio::time::timeout(PATIENCE, read).await.ok()??;
-        (view.locate(key) == Some(place)).then_some(ChunkRead { payload, crcs, info: place.info })
-    }
-
-    async fn read_blocks(
+    /// [`Self::fetch`] of several ranges on the calling thread. Returns the checksums of each, and all their blocks in
+    /// one buffer. `None` if the caller has to use that function instead.
+    pub async fn fetch_inline(
         &self,
-        (rings, view): (&ReadRings, &DriveView),
-        key: ChunkKey,
-        place: ChunkPlace,
-        wanted: &BlockSelection,
-    ) -> Option<(Bytes, Vec<u32>)> {
-        let read = |block: u32, count: usize| async move {
-            // The permit bounds the reads that a hung device can hold.
-            let held = (self.shared.file.upgrade()?, Arc::clone(&self.shared.turns).try_acquire_owned().ok()?);
-            let (at, since) = (place.device_offset + u64::from(block) * BLOCK as u64, Instant::now());
-            let data = rings.read(held, at, count * BLOCK).await?;
-            view.reads.fetch_add(1, Relaxed);
-            view.read_us.fetch_add(since.elapsed().as_micros() as u64, Relaxed);
-            Some(data)
-        };
-        let (first, count) = (wanted.blocks.start, wanted.blocks.len());
-        if first == 0 {
-            let record = read(0, 1 + count).await?;
-            let crcs = wanted.verify(key, place.sequence, &record[..BLOCK], &record[BLOCK..]).ok()?;
-            return Some((record.slice(BLOCK..), crcs));
+        rings: &ReadRings,
+        ranges: &[(ChunkKey, Range<u32>)],
+    ) -> Option<(Vec<Vec<u32>>, Bytes)> {
+        let (view, mut found) = (self.shared.view.upgrade()?, Vec::with_capacity(ranges.len()));
+        for (key, blocks) in ranges {
+            let wanted = BlockSelection { blocks: blocks.clone(), checked: false };
+            let place = view.locate(*key).filter(|place| wanted.are_in(place.info.chunk_bytes))?;
+            // A read from the first block gets the header in the same operation.
+            let crcs = if blocks.start == 0 { None } else { view.checksums().find(place.sequence, blocks) };
+            found.push(Located { key: *key, wanted, place, crcs });
         }
-        let cached = view.checksums().find(place.sequence, &wanted.blocks);
-        if let Some(crcs) = cached {
-            return Some((read(1 + first, count).await?, crcs));
+        // The buffer has the headers first, so that the blocks of all ranges are consecutive.
+        let header_bytes = found.iter().filter(|range| range.crcs.is_none()).count() * BLOCK;
+        let (mut reads, mut headers_end, mut len) = (Vec::new(), 0, header_bytes);
+        for Located { wanted, place, crcs, .. } in &found {
+            if crcs.is_none() {
+                add_read(&mut reads, place.device_offset, &mut headers_end, BLOCK);
+            }
+            let at = place.device_offset + u64::from(1 + wanted.blocks.start) * BLOCK as u64;
+            add_read(&mut reads, at, &mut len, wanted.blocks.len() * BLOCK);
         }
-        let (header, payload) = tokio::join!(read(0, 1), read(1 + first, count));
-        let (header, payload) = (header?, payload?);
-        let (crcs, table) = wanted.verify_with_table(key, place.sequence, &header, &payload).ok()?;
-        view.checksums().keep(place.sequence, table);
-        Some((payload, crcs))
+        // The permit bounds the reads that a hung device can hold.
+        let held = (self.shared.file.upgrade()?, Arc::clone(&self.shared.turns).try_acquire_owned().ok()?);
+        let since = Instant::now();
+        let buffer = tokio::time::timeout(PATIENCE, rings.read(held, &reads, len)).await.ok()??;
+        view.reads.fetch_add(reads.len() as u64, Relaxed);
+        view.read_us.fetch_add(reads.len() as u64 * since.elapsed().as_micros() as u64, Relaxed);
+        let mut headers = buffer[..header_bytes].chunks(BLOCK);
+        let checksums = found.into_iter().map(|Located { key, wanted, place, crcs }| {
+            view.locate(key).filter(|now| *now == place)?;
+            crcs.or_else(|| {
+                let (crcs, table) = wanted.verify_with_table(key, place.sequence, headers.next()?, &[]).ok()?;
+                if wanted.blocks.start > 0 {
+                    view.checksums().keep(place.sequence, table);
+                }
+                Some(crcs)
+            })
+        });
+        Some((checksums.collect::<Option<_>>()?, buffer.slice(header_bytes..)))
     }
+}
+
+/// A range that is read inline.
+struct Located {
+    key: ChunkKey,
+    wanted: BlockSelection,
+    place: ChunkPlace,
+    /// Its checksums, if they are cached. The header block is then not read.
+    crcs: Option<Vec<u32>>,
+}
+
+/// Adds a read of `len` bytes at `at` into the buffer at `to`, and advances `to`. It joins the last read if it can.
+fn add_read(reads: &mut Vec<DeviceRead>, at: u64, to: &mut usize, len: usize) {
+    let follows = |last: &mut DeviceRead| last.at + last.parts.iter().map(|part| part.len() as u64).sum::<u64>() == at;
+    let mut read = reads.pop_if(follows).unwrap_or_else(|| DeviceRead { at, parts: Vec::new() });
+    let start = read.parts.pop_if(|last| last.end == *to).map_or(*to, |last| last.start);
+    *to += len;
+    read.parts.push(start..*to);
+    reads.push(read);
 }

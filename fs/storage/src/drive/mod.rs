@@ -29,6 +29,7 @@ mod ring;
 mod rows;
 mod threads;
 mod uring;
+mod writes;
 
 use std::fs::File;
 use std::io;
@@ -220,9 +221,35 @@ impl Drive {
     /// # Errors
     /// See [`DriveError`]. After an error the chunk may or may not be stored.
     pub async fn put(&self, chunk: ChunkPut) -> Result<(), DriveError> {
-        crc::verify(&chunk.payload, &chunk.crcs)
-            .map_err(|_| DriveError::Invalid { reason: "the payload does not match its checksums" })?;
-        self.ask(|reply| Request::Put(chunk, reply)).await?
+        self.put_all(vec![chunk]).await.remove(0)
+    }
+
+    /// [`Self::put`] of several chunks, with a result for each. Those that become neighbours share one device write.
+    pub async fn put_all(&self, chunks: Vec<ChunkPut>) -> Vec<Result<(), DriveError>> {
+        let (count, closed) = (chunks.len(), || DriveError::Closed { path: self.shared.path.clone() });
+        if count > REQUESTS_MAX {
+            return vec![Err(DriveError::Invalid { reason: "more than 256 chunks in one request" }); count];
+        }
+        let mut turns = Arc::clone(&self.shared.turns).acquire_many_owned(count as u32).await.ok();
+        let (mut puts, mut answers) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        for chunk in chunks {
+            let (to, answer) = oneshot::channel();
+            answers.push(answer);
+            if crc::verify(&chunk.payload, &chunk.crcs).is_err() {
+                drop(to.send(Err(DriveError::Invalid { reason: "the payload does not match its checksums" })));
+            } else if let Some(turn) = turns.as_mut().and_then(|turns| turns.split(1)) {
+                puts.push((chunk, Reply::new(to, turn)));
+            }
+        }
+        if !puts.is_empty() {
+            // A closed drive drops the replies.
+            let _ = self.shared.send(Request::Put(puts));
+        }
+        let mut results = Vec::with_capacity(count);
+        for answer in answers {
+            results.push(answer.await.unwrap_or_else(|_| Err(closed())));
+        }
+        results
     }
 
     /// Reads `blocks` of a chunk and verifies them against their stored CRCs.

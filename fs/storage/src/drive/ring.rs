@@ -5,6 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 
+use bytes::Bytes;
 use forebay_direct::{AlignedBuffer, BufferPool};
 use io_uring::{IoUring, opcode, squeue, types};
 
@@ -12,9 +13,6 @@ use super::device::IN_FLIGHT_MAX;
 
 /// How much of the process's buffer pool is registered. The kernel locks it in memory, and the pool uses its front first.
 const REGISTERED_BYTES: usize = 32 << 20;
-
-/// The parts of a vectored write.
-pub(super) type Vectors = [libc::iovec; 2];
 
 pub(super) struct Ring {
     pub(super) uring: IoUring,
@@ -92,17 +90,18 @@ impl Ring {
     }
 
     /// Builds a write of `parts`, skipping the first `done` bytes. The entry points to `vectors`, which this fills in.
-    pub(super) fn write(&self, parts: [&[u8]; 2], done: usize, at: u64, vectors: &mut Vectors) -> squeue::Entry {
-        let (mut skip, mut count) = (done, 0);
+    pub(super) fn write(&self, parts: &[Bytes], done: usize, at: u64, vectors: &mut Vec<libc::iovec>) -> squeue::Entry {
+        let mut skip = done;
+        vectors.clear();
         for part in parts {
             let rest = &part[skip.min(part.len())..];
             skip = skip.saturating_sub(part.len());
             if !rest.is_empty() {
-                vectors[count] = libc::iovec { iov_base: rest.as_ptr().cast_mut().cast(), iov_len: rest.len() };
-                count += 1;
+                vectors.push(libc::iovec { iov_base: rest.as_ptr().cast_mut().cast(), iov_len: rest.len() });
             }
         }
-        self.for_file(opcode::Writev::new(self.fd, vectors.as_ptr(), count as u32).offset(at + done as u64).build())
+        let write = opcode::Writev::new(self.fd, vectors.as_ptr(), vectors.len() as u32);
+        self.for_file(write.offset(at + done as u64).build())
     }
 
     /// Builds a read that fills `buffer` after its first `done` bytes.

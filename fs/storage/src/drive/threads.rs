@@ -60,9 +60,9 @@ fn work_through(file: &File, todo: &Mutex<Receiver<(u64, Io)>>, done: &SyncSende
             return;
         };
         let result = match io {
-            Io::Write { at, buffer, payload } => {
-                let mut parts = [IoSlice::new(buffer.as_ref()), IoSlice::new(&payload)];
-                forebay_direct::write_parts_at(file, &mut parts, at).map(|()| None)
+            Io::Write { at, parts } => {
+                let mut slices: Vec<_> = parts.iter().map(|part| IoSlice::new(part)).collect();
+                forebay_direct::write_parts_at(file, &mut slices, at).map(|()| None)
             }
             Io::Read { at, mut buffer } => file.read_exact_at(buffer.as_mut(), at).map(|()| Some(buffer)),
             Io::Flush => file.sync_data().map(|()| None),

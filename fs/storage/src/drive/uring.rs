@@ -11,11 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use io_uring::{opcode, types};
 
 use super::device::{Completion, Device, IN_FLIGHT_MAX, Io, Waker};
 use super::polled;
-use super::ring::{Ring, Vectors};
+use super::ring::Ring;
 
 /// User data of the poll on the wake-up counter. Operation ids count up from 0 and never reach it.
 const WAKE: u64 = u64::MAX;
@@ -33,8 +34,8 @@ pub(super) struct UringFeatures {
 
 struct InFlightIo {
     io: Io,
-    /// The iovecs that a write's entry points to; boxed to keep their address stable.
-    vectors: Box<Vectors>,
+    /// The iovecs that a write's entry points to.
+    vectors: Vec<libc::iovec>,
     /// Bytes already transferred.
     done: usize,
     /// Whether the operation was submitted to the polled ring.
@@ -102,9 +103,7 @@ impl Uring {
         let is_polled = self.polls && !matches!(in_flight_ios.io, Io::Flush);
         let ring = self.polled.as_mut().filter(|_| is_polled).unwrap_or(&mut self.ring);
         let entry = match &mut in_flight_ios.io {
-            Io::Write { at, buffer, payload } => {
-                ring.write([buffer.as_ref(), &payload[..]], done, *at, &mut in_flight_ios.vectors)
-            }
+            Io::Write { at, parts } => ring.write(parts, done, *at, &mut in_flight_ios.vectors),
             Io::Read { at, buffer } => ring.read(buffer, done, *at),
             Io::Flush => ring.flush(),
         };
@@ -164,7 +163,7 @@ impl Uring {
         ended: &mut Vec<Completion>,
     ) -> io::Result<()> {
         let wanted = match &in_flight_ios.io {
-            Io::Write { buffer, payload, .. } => buffer.as_ref().len() + payload.len(),
+            Io::Write { parts, .. } => parts.iter().map(Bytes::len).sum(),
             Io::Read { buffer, .. } => buffer.as_ref().len(),
             Io::Flush => 0,
         };
@@ -217,8 +216,7 @@ fn event_counter() -> io::Result<File> {
 
 impl Device for Uring {
     fn begin(&mut self, id: u64, io: Io) {
-        let vectors = Box::new([libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 }; 2]);
-        self.backlog.push_back((id, InFlightIo { io, vectors, done: 0, polled: false }));
+        self.backlog.push_back((id, InFlightIo { io, vectors: Vec::new(), done: 0, polled: false }));
     }
 
     fn wait(&mut self, most: Duration, ended: &mut Vec<Completion>) -> io::Result<()> {

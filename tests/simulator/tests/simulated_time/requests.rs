@@ -433,3 +433,28 @@ fn contended_directory_is_cached_for_a_short_ttl() {
         }
     });
 }
+
+#[test]
+fn a_stream_is_read_with_1100_gets_per_gib() {
+    crate::simulate(async || {
+        const MIB: usize = 1 << 20;
+        let (world, content) = (Testbed::start(Plan::SIX).await, pattern(32 * MIB, 1));
+        let writer = world.mount("writer").await;
+        let ino = make(&writer, writer.root(), "stream", content.clone()).await;
+        writer.unmount().await.unwrap();
+        let (fs, mut before) = (world.mount("reader").await, 0);
+        fs.set_read_ahead(8 << 20);
+        fs.open(&ROOT, ino, true, false).await.unwrap();
+        for (n, expected) in content.chunks(4 * MIB).enumerate() {
+            let range = ByteRange::new((n * 4 * MIB) as u64, expected.len() as u64);
+            let _ahead = fs.read_ahead_of(ino, range, false).await;
+            assert!(fs.read(ino, range.offset, range.len as u32).await.unwrap() == expected);
+            // One read does not make a stream.
+            if n == 0 {
+                before = counted(&world, stats::CHUNK_READS).await;
+            }
+        }
+        let per_gib = (counted(&world, stats::CHUNK_READS).await - before) * 1024 / 28;
+        assert!(per_gib <= 1100, "{per_gib} gets per GiB");
+    });
+}
