@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use forebay_cache::{ByInode, WriteBuffer};
+use forebay_erasure::compress::Backoff;
 use forebay_types::{Attr, ByteRange, InodeId, LifetimeClass, Timestamp};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
@@ -45,6 +46,8 @@ pub(crate) struct FileState {
     pub prewritten_bytes: u64,
     /// The application has overwritten prewritten data, so prewriting does not pay for this file.
     pub overwrites: bool,
+    /// Which of its stripes are worth an attempt at compression.
+    pub compression: Backoff,
     /// Mapped pages that are not in `dirty` yet.
     pub merges: MergeQueue,
     /// Writes under range leases.

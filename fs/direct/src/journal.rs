@@ -142,8 +142,11 @@ impl Journal {
 
     /// Adds a record. If there is no room, the journal cannot be read until the result is dropped.
     #[must_use]
-    pub fn add(&self, head: &[u8], data: Bytes) -> Record {
-        let data = if self.offset_of(&data).is_some() { data } else { self.copy(&data).unwrap_or(data) };
+    pub fn add(&self, head: &[u8], mut data: Bytes) -> Record {
+        if self.offset_of(&data).is_none() {
+            BufferPool::global().count_copy(data.len());
+            data = self.copy(&data).unwrap_or(data);
+        }
         let is_small = head.len() <= SMALL_HEAD_BYTES;
         let large_head = if is_small { Some(Bytes::new()) } else { self.copy(head) };
         let place = |copy: &Bytes| {

@@ -27,7 +27,7 @@ pub use buffer::{AlignedBuffer, Spares};
 pub use deadlines::Deadlines;
 pub use heap::{keep_freed_memory, limit_heaps, release_freed_memory};
 pub use journal::{Journal, Record, monotonic_ns};
-pub use pool::{BufferPool, PoolBuffer, PoolStats};
+pub use pool::{BufferPool, PoolBuffer, PoolKeeper, PoolStats};
 pub use sizing::Sizing;
 
 /// Returns the size of the filesystem that holds `path`, and the bytes that an ordinary user can still write to it.

@@ -7,7 +7,7 @@
 //! which keeps one user's old data out of another's file or padding. Long-lived data, such as a cache's, must be
 //! [copied out](BufferPool::copy_out), or it would drain the pool.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -27,6 +27,24 @@ pub struct BufferPool {
     arena: Arc<Arena>,
     heap_fallbacks: AtomicU64,
     copied_bytes: AtomicU64,
+    keepers: Arc<Keepers>,
+}
+
+/// Each [`PoolKeeper`] holds a reference to this.
+#[derive(Debug, Default)]
+struct Keepers {
+    /// Whether one has been dropped since the last trim.
+    has_one_left: AtomicBool,
+}
+
+/// See [`BufferPool::keep`].
+#[derive(Debug)]
+pub struct PoolKeeper(Arc<Keepers>);
+
+impl Drop for PoolKeeper {
+    fn drop(&mut self) {
+        self.0.has_one_left.store(true, Ordering::Relaxed);
+    }
 }
 
 /// A pool's size and use.
@@ -44,26 +62,23 @@ pub struct PoolStats {
 
 impl BufferPool {
     /// The pool of this process, created on first use with [`Sizing::pool_bytes`] of this machine.
-    #[must_use]
     pub fn global() -> &'static Self {
         GLOBAL.get_or_init(|| Self::new(Sizing::of_this_machine().pool_bytes as usize))
     }
 
     /// Creates the pool of this process with at most `most_bytes`. Returns false if it already exists and is larger.
-    #[must_use]
     pub fn limit_global(most_bytes: u64) -> bool {
         let pool = GLOBAL.get_or_init(|| Self::new(Sizing::of_this_machine().pool_bytes.min(most_bytes) as usize));
         pool.stats().capacity_bytes <= most_bytes
     }
 
     /// Creates a separate pool. It uses only address space until buffers are used.
-    #[must_use]
     pub fn new(bytes: usize) -> Self {
         Self::on(Arc::new(Arena::new(bytes)))
     }
 
     fn on(arena: Arc<Arena>) -> Self {
-        Self { arena, heap_fallbacks: AtomicU64::new(0), copied_bytes: AtomicU64::new(0) }
+        Self { arena, heap_fallbacks: AtomicU64::new(0), copied_bytes: AtomicU64::new(0), keepers: Arc::default() }
     }
 
     /// Creates the pool of this process on an arena, unless it exists.
@@ -72,14 +87,12 @@ impl BufferPool {
     }
 
     /// Returns an empty buffer with a capacity of exactly `capacity` bytes.
-    #[must_use]
     pub fn take(&self, capacity: usize) -> PoolBuffer {
         PoolBuffer { memory: self.take_for_overwrite(capacity), filled: 0 }
     }
 
     /// Returns `len` bytes with stale contents, for a device read. The caller must overwrite them all or discard the
     /// buffer.
-    #[must_use]
     pub fn take_for_overwrite(&self, len: usize) -> AlignedBuffer {
         match self.arena.allocate(len) {
             Some(allocation) => AlignedBuffer::in_pool(allocation, len),
@@ -91,7 +104,6 @@ impl BufferPool {
     }
 
     /// Copies `data` into a pool buffer.
-    #[must_use]
     pub fn copy_in(&self, data: &[u8]) -> Bytes {
         self.count_copy(data.len());
         let mut buffer = self.take(data.len());
@@ -100,7 +112,6 @@ impl BufferPool {
     }
 
     /// Copies `data` to the heap if it is in the pool, and otherwise returns it unchanged.
-    #[must_use]
     pub fn copy_out(&self, data: Bytes) -> Bytes {
         if !self.contains(&data) {
             return data;
@@ -115,7 +126,6 @@ impl BufferPool {
     }
 
     /// Whether all of `data` lies in the pool's mapping.
-    #[must_use]
     pub fn contains(&self, data: &[u8]) -> bool {
         self.arena.offset_of(data).is_some()
     }
@@ -123,27 +133,32 @@ impl BufferPool {
     /// Returns the address and length of the first `most_bytes` of the mapping (`usize::MAX` for all), to register with
     /// a device. The range is valid as long as the pool, and is never trimmed again. Buffers are allocated from the
     /// front first.
-    #[must_use]
     pub fn pin(&self, most_bytes: usize) -> (*mut u8, usize) {
         let len = most_bytes.min(self.arena.capacity_bytes());
         self.arena.pin(len);
         (self.arena.base(), len)
     }
 
+    /// Suspends [`Self::trim`] until the result is dropped, so that a job's next burst faults in no pages. The trim after
+    /// that runs despite other keepers, because their jobs may not need as much.
+    #[must_use]
+    pub fn keep(&self) -> PoolKeeper {
+        PoolKeeper(self.keepers.clone())
+    }
+
     /// Releases unused pages to the kernel, except the first 32 MiB and pinned pages. Returns the number of bytes
     /// released.
     pub fn trim(&self) -> usize {
-        self.arena.trim(KEPT_BYTES)
+        let is_due = self.keepers.has_one_left.swap(false, Ordering::Relaxed) || Arc::strong_count(&self.keepers) == 1;
+        if is_due { self.arena.trim(KEPT_BYTES) } else { 0 }
     }
 
     /// The number of buffers for which the pool took the lock that all threads share.
-    #[must_use]
     pub fn shared_allocations(&self) -> u64 {
         self.arena.shared_allocations()
     }
 
     /// Current size and use.
-    #[must_use]
     pub fn stats(&self) -> PoolStats {
         PoolStats {
             capacity_bytes: self.arena.capacity_bytes() as u64,
@@ -163,13 +178,11 @@ pub struct PoolBuffer {
 
 impl PoolBuffer {
     /// Bytes filled.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.filled
     }
 
     /// Whether nothing is filled.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.filled == 0
     }
@@ -199,7 +212,6 @@ impl PoolBuffer {
     }
 
     /// Converts the filled part to `Bytes`. The memory returns to the pool when the last clone or slice is dropped.
-    #[must_use]
     pub fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }

@@ -81,8 +81,12 @@ fn trimming_spares_buffers_in_use_and_pinned_memory() {
     let pool = BufferPool::new(64 * MIB);
     let (low, in_use, high) = (pool.take(40 * MIB), pool.copy_in(&[9; BLOCK_BYTES]), pool.take(10 * MIB));
     drop((low, high));
+    let (ended, running) = (pool.keep(), pool.keep());
+    assert_eq!(pool.trim(), 0);
+    drop(ended);
     // 32 to 40 MiB, and 42 to 52 MiB.
     assert_eq!(pool.trim(), 18 * MIB);
+    drop(running);
     assert_eq!(in_use, vec![9; BLOCK_BYTES]);
     drop(in_use);
     let mut all = pool.take(64 * MIB);

@@ -10,6 +10,12 @@ use bytes::Bytes;
 use forebay_types::{Geometry, limits};
 use reed_solomon_erasure::galois_8::ReedSolomon;
 
+use crate::crc::push_block_crcs;
+use crate::layout::within;
+
+/// Each chunk is encoded in tiles of this size. Eight blocks are checksummed together.
+const TILE_BYTES: usize = 8 * limits::BLOCK_BYTES;
+
 /// Why chunks could not be encoded or rebuilt.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CodecError {
@@ -87,19 +93,50 @@ impl ReedSolomonCodec {
         Self::default()
     }
 
-    /// [`Codec::encode`] into the caller's buffers, one per parity chunk. Overwrites every byte of them.
+    /// [`Codec::encode`] of data chunks in pieces, into the caller's buffers. Overwrites every byte of those.
+    ///
+    /// Returns the block checksums of all chunks, data first. `data_crcs` has those of all data, if they are known. The
+    /// others are computed along with the parity, a tile at a time, so that each byte is loaded from memory once.
     ///
     /// # Errors
     /// The counts or lengths of the chunks do not fit the geometry.
-    pub fn encode_into(&self, geometry: Geometry, data: &[&[u8]], parity: &mut [&mut [u8]]) -> Result<(), CodecError> {
+    pub fn encode_into(
+        &self,
+        geometry: Geometry,
+        (data, data_crcs): (&[Vec<Bytes>], Option<&[u32]>),
+        parity: &mut [&mut [u8]],
+    ) -> Result<Vec<Vec<u32>>, CodecError> {
         check_geometry(geometry)?;
         check_count(geometry, data.len(), usize::from(geometry.data))?;
         check_count(geometry, parity.len(), usize::from(geometry.parity))?;
-        common_length(data.iter().copied().chain(parity.iter().map(|chunk| &chunk[..])).enumerate())?;
-        if geometry.parity > 0 {
-            self.matrix(geometry)?.encode_sep(data, parity).expect("counts and lengths were checked above");
+        let lengths = data.iter().map(|pieces| pieces.iter().map(Bytes::len).sum::<usize>());
+        let bytes = common_length(lengths.chain(parity.iter().map(|chunk| chunk.len())).enumerate())?;
+        let matrix = (geometry.parity > 0).then(|| self.matrix(geometry)).transpose()?;
+        let blocks = bytes / limits::BLOCK_BYTES;
+        let data_crcs = data_crcs.filter(|all| all.len() == data.len() * blocks);
+        let mut crcs: Vec<Vec<u32>> =
+            data_crcs.iter().flat_map(|all| all.chunks(blocks)).map(<[u32]>::to_vec).collect();
+        crcs.resize_with(geometry.width(), || Vec::with_capacity(blocks));
+        for start in (0..bytes).step_by(TILE_BYTES) {
+            let tile = start..bytes.min(start + TILE_BYTES);
+            for (index, pieces) in data.iter().enumerate() {
+                let (pieces, mut at) = (within(pieces, tile.clone()), start);
+                if data_crcs.is_none() {
+                    push_block_crcs(&pieces, &mut crcs[index]);
+                }
+                let Some(matrix) = &matrix else { continue };
+                for piece in pieces {
+                    // The first chunk overwrites the parity, and the others add to it.
+                    let mut to: Vec<_> = parity.iter_mut().map(|chunk| &mut chunk[at..at + piece.len()]).collect();
+                    matrix.encode_single_sep(index, piece, &mut to).expect("counts and lengths were checked above");
+                    at += piece.len();
+                }
+            }
+            for (chunk, crcs) in parity.iter().zip(&mut crcs[data.len()..]) {
+                push_block_crcs(&[&chunk[tile.clone()]], crcs);
+            }
         }
-        Ok(())
+        Ok(crcs)
     }
 
     fn matrix(&self, geometry: Geometry) -> Result<Arc<ReedSolomon>, CodecError> {
@@ -128,12 +165,12 @@ fn check_count(geometry: Geometry, given: usize, wanted: usize) -> Result<(), Co
 }
 
 /// Validates the lengths of the indexed chunks and returns their common length in bytes, or 0 if there are no chunks.
-fn common_length<'a>(chunks: impl Iterator<Item = (usize, &'a [u8])>) -> Result<usize, CodecError> {
+fn common_length(chunks: impl Iterator<Item = (usize, usize)>) -> Result<usize, CodecError> {
     let mut length = None;
-    for (index, chunk) in chunks {
-        let wanted_bytes = *length.get_or_insert(chunk.len());
-        if chunk.len() != wanted_bytes {
-            return Err(CodecError::Length { index, given_bytes: chunk.len(), wanted_bytes });
+    for (index, given_bytes) in chunks {
+        let wanted_bytes = *length.get_or_insert(given_bytes);
+        if given_bytes != wanted_bytes {
+            return Err(CodecError::Length { index, given_bytes, wanted_bytes });
         }
     }
     let bytes = length.unwrap_or(0);
@@ -146,9 +183,13 @@ fn common_length<'a>(chunks: impl Iterator<Item = (usize, &'a [u8])>) -> Result<
 
 impl Codec for ReedSolomonCodec {
     fn encode(&self, geometry: Geometry, data: &[&[u8]]) -> Result<Vec<Vec<u8>>, CodecError> {
-        let bytes = data.first().map_or(0, |chunk| chunk.len());
+        check_geometry(geometry)?;
+        check_count(geometry, data.len(), usize::from(geometry.data))?;
+        let bytes = common_length(data.iter().map(|chunk| chunk.len()).enumerate())?;
         let mut parity = vec![vec![0; bytes]; usize::from(geometry.parity)];
-        self.encode_into(geometry, data, &mut parity.iter_mut().map(Vec::as_mut_slice).collect::<Vec<_>>())?;
+        if geometry.parity > 0 {
+            self.matrix(geometry)?.encode_sep(data, &mut parity).expect("counts and lengths were checked above");
+        }
         Ok(parity)
     }
 
@@ -164,7 +205,7 @@ impl Codec for ReedSolomonCodec {
             return Err(CodecError::Index { geometry, index });
         }
         let present = chunks.iter().flatten().count();
-        let bytes = common_length(chunks.iter().enumerate().filter_map(|(i, c)| Some((i, c.as_deref()?))))?;
+        let bytes = common_length(chunks.iter().enumerate().filter_map(|(i, c)| Some((i, c.as_ref()?.len()))))?;
         if wanted.iter().all(|&index| chunks[index].is_some()) {
             return Ok(());
         }

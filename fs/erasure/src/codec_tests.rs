@@ -92,10 +92,20 @@ fn invalid_input_returns_specific_errors() {
 }
 
 #[test]
-fn parity_ignores_old_buffer_contents() {
-    let (codec, geometry) = (ReedSolomonCodec::new(), Geometry { data: 2, parity: 2 });
-    let data: [&[u8]; 2] = [&[0; 4096], &[9; 4096]];
-    let (mut first, mut second) = (vec![0xee; 4096], vec![0x55; 4096]);
-    codec.encode_into(geometry, &data, &mut [&mut first[..], &mut second[..]]).unwrap();
-    assert_eq!(codec.encode(geometry, &data).unwrap(), [first, second]);
+fn pieces_of_any_size_give_the_parity_and_checksums_of_whole_chunks() {
+    const BYTES: usize = TILE_BYTES + 3 * limits::BLOCK_BYTES;
+    let codec = ReedSolomonCodec::new();
+    for geometry in [(1, 0), (2, 2), (5, 1)].map(geometry) {
+        let whole = stripe(&codec, geometry, 7, BYTES);
+        let crcs: Vec<Vec<u32>> = whole.iter().map(|chunk| crc::block_crcs(chunk)).collect();
+        let (data, expected) = whole.split_at(usize::from(geometry.data));
+        let split = |(chunk, len): (&Bytes, usize)| Vec::from_iter(chunk.chunks(len).map(|it| chunk.slice_ref(it)));
+        let pieces: Vec<_> = data.iter().zip([5001, BYTES, 33, 4096, 4095]).map(split).collect();
+        for known in [None, Some(&crcs[..data.len()].concat()[..])] {
+            let mut parity = vec![vec![0xee; BYTES]; expected.len()];
+            let mut buffers: Vec<_> = parity.iter_mut().map(Vec::as_mut_slice).collect();
+            assert_eq!(codec.encode_into(geometry, (&pieces, known), &mut buffers).unwrap(), crcs);
+            assert!(expected.iter().eq(&parity), "{geometry}");
+        }
+    }
 }

@@ -4,11 +4,39 @@
 //! shrinks by less than 1/8 overall gets no frame, because readers of a frame must read whole blocks. To keep
 //! incompressible data cheap, compression stops if the first, middle and last blocks all fail to shrink.
 
+use std::borrow::Cow;
+
 use bytes::{Bytes, BytesMut};
 use forebay_types::{Codec, FrameRef, FrameWindow, limits};
 
+use crate::layout::within;
+
 /// The Zstandard compression level, chosen for speed.
 const ZSTD_LEVEL: i32 = 1;
+
+/// After this many stripes in a row that did not compress, only every [`PROBE_INTERVAL`]th is tried.
+const PROBED_STRIPES: u64 = 4;
+const PROBE_INTERVAL: u64 = 32;
+
+/// Spares a stream that does not compress most attempts at it.
+#[derive(Debug, Default)]
+pub struct Backoff {
+    /// The stripes since the last one that compressed.
+    stripes: u64,
+}
+
+impl Backoff {
+    /// Counts a stripe, and returns whether to try to compress it.
+    pub fn next_is_probed(&mut self) -> bool {
+        self.stripes += 1;
+        self.stripes <= PROBED_STRIPES || self.stripes.is_multiple_of(PROBE_INTERVAL)
+    }
+
+    /// Call when a stripe has compressed.
+    pub fn reset(&mut self) {
+        self.stripes = 0;
+    }
+}
 
 /// A block failed to decompress.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -28,31 +56,38 @@ pub struct Frame {
     pub stored: Vec<u8>,
 }
 
-/// Compresses up to [`limits::FRAME_MAX_BYTES`]. Returns `None` if the data is larger, or the saving is too small.
+/// Compresses consecutive pieces of up to [`limits::FRAME_MAX_BYTES`] in all. Returns `None` if the data is larger, or
+/// the saving is too small.
 #[must_use]
-pub fn compress(codec: Codec, data: &[u8]) -> Option<Frame> {
-    let blocks: Vec<&[u8]> = data.chunks(limits::COMPRESSION_BLOCK_BYTES).collect();
-    if blocks.is_empty() || data.len() > limits::FRAME_MAX_BYTES {
+pub fn compress(codec: Codec, pieces: &[Bytes]) -> Option<Frame> {
+    const BLOCK_BYTES: usize = limits::COMPRESSION_BLOCK_BYTES;
+    let len: usize = pieces.iter().map(Bytes::len).sum();
+    if len == 0 || len > limits::FRAME_MAX_BYTES {
         return None;
     }
+    let blocks = len.div_ceil(BLOCK_BYTES);
+    let block = |n: usize| match within(pieces, n * BLOCK_BYTES..(n + 1) * BLOCK_BYTES)[..] {
+        [whole] => Cow::Borrowed(whole),
+        ref parts => Cow::Owned(parts.concat()),
+    };
     let mut packer = Packer::new(codec)?;
-    let mut packed: Vec<Option<Option<Vec<u8>>>> = vec![None; blocks.len()];
-    for probe in [0, blocks.len() / 2, blocks.len() - 1] {
+    let mut packed: Vec<Option<Option<Vec<u8>>>> = vec![None; blocks];
+    for probe in [0, blocks / 2, blocks - 1] {
         if packed[probe].is_none() {
-            packed[probe] = Some(packer.pack(blocks[probe]));
+            packed[probe] = Some(packer.pack(&block(probe)));
         }
     }
     if packed.iter().flatten().all(Option::is_none) {
         return None;
     }
-    let mut frame = Frame { blocks: Vec::with_capacity(blocks.len()), stored: Vec::with_capacity(data.len()) };
-    for (block, packed) in blocks.into_iter().zip(packed) {
-        let packed = packed.unwrap_or_else(|| packer.pack(block));
-        let stored = packed.as_deref().unwrap_or(block);
+    let mut frame = Frame { blocks: Vec::with_capacity(blocks), stored: Vec::with_capacity(len) };
+    for (block, packed) in (0..blocks).map(block).zip(packed) {
+        let packed = packed.unwrap_or_else(|| packer.pack(&block));
+        let stored = packed.as_deref().unwrap_or(&block);
         frame.blocks.push(stored.len() as u32);
         frame.stored.extend_from_slice(stored);
     }
-    (frame.stored.len() <= data.len() / 8 * 7).then_some(frame)
+    (frame.stored.len() <= len / 8 * 7).then_some(frame)
 }
 
 enum Packer {

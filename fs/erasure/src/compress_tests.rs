@@ -6,6 +6,11 @@ use super::*;
 
 const BLOCK: usize = limits::COMPRESSION_BLOCK_BYTES;
 
+/// Compresses data from pieces of which some hold a whole block, and some do not.
+fn compress(codec: Codec, data: &[u8]) -> Option<Frame> {
+    super::compress(codec, &Vec::from_iter(data.chunks(100_000).map(Bytes::copy_from_slice)))
+}
+
 /// Generates a compressible block for each `true` in `kinds` and a random one for each `false`, less `cut` bytes at the
 /// end.
 fn data(kinds: &[bool], cut: usize) -> Vec<u8> {
@@ -72,6 +77,15 @@ proptest! {
         let frame = Frame { blocks: vec![noise.len() as u32], stored: noise.clone() };
         let whole = reference(codec, &frame, BLOCK, 0);
         let _ = decompress(&whole, &whole.window(BLOCK as u32), noise.into());
+    }
+}
+
+#[test]
+fn a_stream_that_does_not_compress_is_probed_rarely_until_it_does() {
+    let mut backoff = Backoff::default();
+    for _ in 0..2 {
+        assert_eq!(Vec::from_iter((1..=70).filter(|_| backoff.next_is_probed())), [1, 2, 3, 4, 32, 64]);
+        backoff.reset();
     }
 }
 

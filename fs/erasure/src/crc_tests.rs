@@ -45,6 +45,7 @@ fn every_length_and_alignment_gives_the_checksums_of_single_blocks() {
         let mut part = bytes[start..start + blocks * BLOCK_BYTES + more].to_vec();
         let crcs: Vec<u32> = part.chunks(BLOCK_BYTES).map(crc32c).collect();
         assert_eq!((&block_crcs(&part), verify(&part, &crcs)), (&crcs, Ok(())));
+        assert_eq!(combine(&crcs[..blocks]), crc32c(&part[..blocks * BLOCK_BYTES]));
         for block in 0..blocks {
             part[block * BLOCK_BYTES + 77] ^= 4;
             assert_eq!(verify(&part, &crcs), Err(Mismatch { block: block as u32 }));

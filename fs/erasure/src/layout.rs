@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use forebay_types::{Geometry, limits};
 
 /// Why a stripe layout is invalid.
@@ -13,7 +14,6 @@ pub enum LayoutError {
     /// The data is empty, or too large for a stripe of this geometry.
     #[error("{data_bytes} bytes do not fit a {geometry} stripe, which holds 1 to {most_bytes}")]
     Size {
-        /// The geometry.
         geometry: Geometry,
         /// Bytes to lay out.
         data_bytes: usize,
@@ -52,7 +52,6 @@ pub struct Piece {
 
 impl Piece {
     /// The requested byte range, relative to the start of `blocks`.
-    #[must_use]
     pub fn within_blocks(&self) -> Range<usize> {
         let base = self.blocks.start * limits::BLOCK_BYTES as u32;
         (self.bytes.start - base) as usize..(self.bytes.end - base) as usize
@@ -124,20 +123,17 @@ impl StripeLayout {
     }
 
     /// The stripe's data capacity in bytes.
-    #[must_use]
     pub fn data_bytes(self) -> u32 {
         u32::from(self.geometry.data) * self.chunk_bytes
     }
 
     /// The stripe's size on drives, including parity but not headers.
-    #[must_use]
     pub fn stored_bytes(self) -> u64 {
         self.geometry.width() as u64 * u64::from(self.chunk_bytes)
     }
 
     /// Splits `len` bytes at `offset` of the stripe's data into per-chunk pieces, in order. The range is clipped to the
     /// stripe's data.
-    #[must_use]
     pub fn pieces(self, offset: u32, len: u32) -> Vec<Piece> {
         let block = limits::BLOCK_BYTES as u32;
         let end = offset.saturating_add(len).min(self.data_bytes());
@@ -154,6 +150,19 @@ impl StripeLayout {
         }
         pieces
     }
+}
+
+/// The non-empty parts of consecutive pieces that lie in `range`.
+pub(crate) fn within(pieces: &[Bytes], range: Range<usize>) -> Vec<&[u8]> {
+    let (mut start, mut found) = (0, Vec::new());
+    for piece in pieces {
+        let (from, to) = (range.start.max(start), range.end.min(start + piece.len()));
+        if from < to {
+            found.push(&piece[from - start..to - start]);
+        }
+        start += piece.len();
+    }
+    found
 }
 
 #[cfg(test)]

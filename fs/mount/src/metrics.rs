@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use forebay_client::Filesystem;
+use forebay_direct::BufferPool;
 use forebay_net::metrics::{MetricsListener, Page};
 use forebay_wire::activity::IoCounts;
 use forebay_wire::metrics::{self as names, Metric};
@@ -37,6 +38,7 @@ fn collect(fs: &Filesystem, traffic: &Traffic) -> Page {
     let (mut page, name) = (Page::default(), fs.name().to_string());
     let filesystem = ("filesystem", name.as_str());
     page.add(names::CLIENT_DIRTY_BYTES, &[filesystem], fs.dirty_bytes());
+    page.add(names::CLIENT_PAYLOAD_COPIED_BYTES, &[filesystem], BufferPool::global().stats().copied_bytes);
     for (mount, counts) in [("main", &traffic.main_requests), ("datasets", &traffic.dataset_requests)] {
         for (opcode, requests, waits) in counts.all() {
             let word = opcode.name().to_ascii_lowercase();

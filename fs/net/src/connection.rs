@@ -21,6 +21,7 @@ use crate::frame_io::{Frame, FrameReader, ReadError, check};
 use crate::handshake::{self, Connected, Endpoint, Purpose, Role};
 use crate::in_place::Landing;
 use crate::key::ClusterKey;
+use crate::payload::Payload;
 use crate::peer::Peer;
 use crate::rdma::{ChunkTraffic, RdmaMode, RdmaRequired, Transport};
 use crate::send_queue::{OutgoingFrame, SendQueue};
@@ -279,7 +280,7 @@ impl Connection {
         (service, kind, id): (Service, Kind, u64),
         deadline: Duration,
         body: Vec<u8>,
-        payload: Bytes,
+        payload: Payload,
     ) -> Result<Frame, FrameError> {
         self.purpose.admit(service)?;
         Frame::new(self.version, service, kind, id, deadline, body, payload)
@@ -318,7 +319,7 @@ impl Connection {
     /// Queues a one-way message after all earlier ones. Returns false if it could not be queued. It may be lost if the
     /// connection fails.
     pub fn tell(&self, service: Service, body: Vec<u8>) -> bool {
-        let frame = self.frame((service, Kind::Notice, 0), Duration::ZERO, body, Bytes::new());
+        let frame = self.frame((service, Kind::Notice, 0), Duration::ZERO, body, Bytes::new().into());
         let permits = self.is_open() && self.send_queue.backlog() < IN_FLIGHT;
         frame.is_ok_and(|frame| permits && self.send_queue.put(Queued { id: None, frame, shared: self.shared.clone() }))
     }
@@ -332,7 +333,7 @@ impl Connection {
         payload: Bytes,
         deadline: Duration,
     ) -> Result<Answer, NetError> {
-        self.request(service, Kind::Request, body, payload, None, deadline).await
+        self.request(service, Kind::Request, body, payload.into(), None, deadline).await
     }
 
     /// [`Self::call`] of a chunk read whose payload may go to `landing`.
@@ -342,20 +343,20 @@ impl Connection {
         landing: Arc<Landing>,
         deadline: Duration,
     ) -> Result<Answer, NetError> {
-        self.request(Service::Chunk, Kind::Request, body, Bytes::new(), Some(landing), deadline).await
+        self.request(Service::Chunk, Kind::Request, body, Bytes::new().into(), Some(landing), deadline).await
     }
 
     /// Requests an offer for an RDMA link, which ends with this connection.
     pub(crate) async fn request_offer(&self, deadline: Duration) -> Result<Answer, NetError> {
-        self.request(Service::Chunk, Kind::RdmaOffer, Vec::new(), Bytes::new(), None, deadline).await
+        self.request(Service::Chunk, Kind::RdmaOffer, Vec::new(), Bytes::new().into(), None, deadline).await
     }
 
-    async fn request(
+    pub(crate) async fn request(
         &self,
         service: Service,
         kind: Kind,
         body: Vec<u8>,
-        payload: Bytes,
+        payload: Payload,
         landing: Option<Arc<Landing>>,
         deadline: Duration,
     ) -> Result<Answer, NetError> {
@@ -378,7 +379,7 @@ impl Connection {
             SendQueue::put
         };
         let frame = self.frame((service, kind, id), left, body, payload).map_err(refuse)?;
-        let mut waiter = self.shared.register(id, landing)?;
+        let mut waiter = Waiter { connection: self, id, answer: self.shared.register(id, landing)? };
         if !put(&self.send_queue, Queued { id: Some(id), frame, shared: self.shared.clone() }) {
             return waiter.leave("the connection is closed");
         }
@@ -398,28 +399,37 @@ impl Drop for Connection {
     }
 }
 
+type AwaitedAnswer = oneshot::Receiver<Result<Answer, NetError>>;
+
 /// A caller's entry in the table of pending requests. Dropping it removes the entry.
 struct Waiter<'a> {
-    shared: &'a Shared,
+    connection: &'a Connection,
     id: u64,
-    answer: oneshot::Receiver<Result<Answer, NetError>>,
+    answer: AwaitedAnswer,
 }
 
 impl Waiter<'_> {
+    /// Removes the entry, and returns whether the request may have been sent.
+    fn remove(&self) -> bool {
+        let is_sent = self.connection.shared.lock().callers.remove(&self.id).is_none_or(|caller| caller.sent);
+        if !is_sent {
+            // Its payload would keep the caller's buffers for as long as the peer stalls.
+            self.connection.send_queue.withdraw(|queued| queued.id == Some(self.id));
+        }
+        is_sent
+    }
+
     /// Stops waiting. The error says whether the request had been sent.
     fn leave(&mut self, reason: &str) -> Result<Answer, NetError> {
-        let caller = self.shared.lock().callers.remove(&self.id);
+        let is_sent = self.remove();
         // The reply, or the reason why the connection closed, may have just arrived.
-        if let Ok(result) = self.answer.try_recv() {
-            return result;
-        }
-        Err(self.shared.lost(caller.is_none_or(|c| c.sent), reason))
+        self.answer.try_recv().unwrap_or_else(|_| Err(self.connection.shared.lost(is_sent, reason)))
     }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        self.shared.lock().callers.remove(&self.id);
+        self.remove();
     }
 }
 
@@ -440,14 +450,14 @@ impl Shared {
         }
     }
 
-    fn register(&self, id: u64, landing: Option<Arc<Landing>>) -> Result<Waiter<'_>, NetError> {
+    fn register(&self, id: u64, landing: Option<Arc<Landing>>) -> Result<AwaitedAnswer, NetError> {
         let (sender, answer) = oneshot::channel();
         let mut waiting = self.lock();
         if let Some(reason) = &waiting.closed {
             return Err(self.not_sent(reason.clone()));
         }
         waiting.callers.insert(id, Caller { answer: sender, sent: false, landing });
-        Ok(Waiter { shared: self, id, answer })
+        Ok(answer)
     }
 
     fn landing(&self, id: u64) -> Option<Arc<Landing>> {

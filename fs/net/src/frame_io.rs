@@ -17,10 +17,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::time::timeout;
 
 use crate::in_place::Landing;
+use crate::payload::Payload;
 use crate::stream::ReadHalf;
 
 /// Maximum number of frames in one write.
 pub(crate) const FRAMES_PER_WRITE: usize = 16;
+/// Maximum number of buffers in one system call.
+pub(crate) const SLICES_PER_WRITE: usize = 64;
 /// A connection is closed if the peer accepts no data, or stalls in the middle of a frame, for this long.
 pub(crate) const STALL: Duration = Duration::from_secs(30);
 /// Size of the read buffer. It is small because whatever it holds of a large part has to be copied.
@@ -32,7 +35,7 @@ const IN_PLACE_BUFFER_BYTES: usize = 1024;
 pub(crate) struct Frame {
     header: [u8; HEADER_BYTES],
     body: Bytes,
-    payload: Bytes,
+    payload: Payload,
 }
 
 impl Frame {
@@ -44,8 +47,9 @@ impl Frame {
         request_id: u64,
         deadline: Duration,
         body: Vec<u8>,
-        payload: Bytes,
+        payload: impl Into<Payload>,
     ) -> Result<Self, FrameError> {
+        let payload = payload.into();
         check(&body, &payload)?;
         let header = Header {
             service,
@@ -59,8 +63,9 @@ impl Frame {
     }
 
     /// Its non-empty parts, in wire order.
-    pub(crate) fn parts(&self) -> impl Iterator<Item = &[u8]> {
-        [&self.header[..], &self.body, &self.payload].into_iter().filter(|part| !part.is_empty())
+    fn parts(&self) -> impl Iterator<Item = &[u8]> {
+        let payload = self.payload.buffers().iter().map(|buffer| &buffer[..]);
+        [&self.header[..], &self.body].into_iter().chain(payload).filter(|part| !part.is_empty())
     }
 
     /// Total length in bytes.
@@ -70,7 +75,7 @@ impl Frame {
 }
 
 /// Checks a message's body and payload against their size limits.
-pub(crate) fn check(body: &[u8], payload: &[u8]) -> Result<(), FrameError> {
+pub(crate) fn check(body: &[u8], payload: &Payload) -> Result<(), FrameError> {
     let over = |field, len: usize| Err(FrameError::Field { field, value: len as u64 });
     if body.len() > limits::BODY_MAX_BYTES {
         return over("body bytes", body.len());
@@ -81,25 +86,34 @@ pub(crate) fn check(body: &[u8], payload: &[u8]) -> Result<(), FrameError> {
     Ok(())
 }
 
-/// Writes frames, at most [`FRAMES_PER_WRITE`], with as few system calls as the socket allows.
+/// Fills `slices` with the bytes of `frames` from `written` on, as far as they go, and returns the filled ones.
+pub(crate) fn unwritten<'a, 's>(
+    frames: impl Iterator<Item = &'a Frame>,
+    mut written: usize,
+    slices: &'s mut [IoSlice<'a>; SLICES_PER_WRITE],
+) -> &'s [IoSlice<'a>] {
+    let left = frames.flat_map(Frame::parts).filter_map(|part| {
+        let skipped = written.min(part.len());
+        written -= skipped;
+        (skipped < part.len()).then(|| IoSlice::new(&part[skipped..]))
+    });
+    let used = slices.iter_mut().zip(left).map(|(slice, part)| *slice = part).count();
+    &slices[..used]
+}
+
+/// Writes frames with as few system calls as the socket allows.
 pub(crate) async fn write_frames<'a, W: AsyncWrite + Unpin>(
     io: &mut W,
-    frames: impl Iterator<Item = &'a Frame>,
+    frames: impl Iterator<Item = &'a Frame> + Clone,
 ) -> io::Result<()> {
-    let mut slices = [IoSlice::new(&[]); 3 * FRAMES_PER_WRITE];
-    let mut used = 0;
-    for frame in frames {
-        for part in frame.parts() {
-            slices[used] = IoSlice::new(part);
-            used += 1;
-        }
-    }
-    let mut left = &mut slices[..used];
+    let mut slices = [IoSlice::new(&[]); SLICES_PER_WRITE];
+    let (mut written, all) = (0, frames.clone().map(Frame::len).sum::<usize>());
     let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer stopped accepting data");
-    while !left.is_empty() {
+    while written < all {
+        let left = unwritten(frames.clone(), written, &mut slices);
         match timeout(STALL, io.write_vectored(left)).await.map_err(stalled)?? {
             0 => return Err(io::ErrorKind::WriteZero.into()),
-            n => IoSlice::advance_slices(&mut left, n),
+            more => written += more,
         }
     }
     timeout(STALL, io.flush()).await.map_err(stalled)?

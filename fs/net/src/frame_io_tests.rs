@@ -4,8 +4,10 @@ use super::*;
 
 fn frame(id: u64, body: usize, payload: usize) -> Frame {
     let payload: Vec<u8> = (0..payload).map(|i| (i as u64 * 7 + id) as u8).collect();
-    Frame::new(VERSION, Service::Chunk, Kind::Request, id, Duration::ZERO, vec![id as u8; body], payload.into())
-        .unwrap()
+    // The largest has more buffers than one write takes, and empty ones among them.
+    let buffers = payload.chunks(4099).flat_map(|piece| [Bytes::copy_from_slice(piece), Bytes::new()]);
+    let payload = Payload::Many(buffers.collect());
+    Frame::new(VERSION, Service::Chunk, Kind::Request, id, Duration::ZERO, vec![id as u8; body], payload).unwrap()
 }
 
 #[tokio::test]
@@ -23,7 +25,7 @@ async fn frames_of_every_size_round_trip() {
         for frame in &frames {
             let pending = from.header().await.unwrap().unwrap();
             let (body, payload) = from.parts(&pending).await.unwrap();
-            assert_eq!((&body, &payload), (&frame.body, &frame.payload));
+            assert_eq!((&body, &payload), (&frame.body, &frame.payload.contiguous()));
             assert!(payload.is_empty() || payload.as_ptr().align_offset(limits::BLOCK_BYTES) == 0);
         }
         assert!(from.header().await.unwrap().is_none());
@@ -52,8 +54,8 @@ async fn corrupt_or_truncated_frames_are_errors() {
 #[test]
 fn parts_over_the_limit_are_refused() {
     let make = |body, payload| {
-        Frame::new(VERSION, Service::Meta, Kind::Request, 1, Duration::ZERO, vec![0; body], vec![0; payload].into())
-            .map(|_| ())
+        let payload = Bytes::from(vec![0; payload]);
+        Frame::new(VERSION, Service::Meta, Kind::Request, 1, Duration::ZERO, vec![0; body], payload).map(|_| ())
     };
     assert_eq!(make(limits::BODY_MAX_BYTES, limits::PAYLOAD_MAX_BYTES), Ok(()));
     assert!(matches!(make(limits::BODY_MAX_BYTES + 1, 0), Err(FrameError::Field { field: "body bytes", .. })));

@@ -28,6 +28,7 @@ mod key;
 #[cfg(test)]
 mod lib_tests;
 pub mod metrics;
+mod payload;
 mod peer;
 mod rdma;
 mod send_queue;
@@ -47,6 +48,7 @@ pub use error::{AuthFailure, NetError};
 pub use handshake::{Endpoint, Role};
 pub use in_place::{Destination, SharedMemory};
 pub use key::{ClusterKey, KeyError, KeyFile};
+pub use payload::Payload;
 pub use peer::Peer;
 pub use rdma::{ChunkTraffic, RdmaMode, RdmaPort, RdmaRequired, ServedChunks};
 pub use server::{ClearChunks, Handler, PeerInfo, Rejection, Server, ServerLimits};

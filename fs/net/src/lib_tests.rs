@@ -155,7 +155,7 @@ async fn an_old_host_gets_only_requests_that_it_knows() {
     let (version, mut stream) = tokio::join!(peer.version(LONG), old_host(&listener));
     assert_eq!(version, Ok(21));
 
-    let error = peer.call_since(VERSION, Service::Cluster, vec![0xff], Bytes::new(), LONG).await.unwrap_err();
+    let error = peer.call_since(VERSION, Service::Cluster, vec![0xff], Bytes::new().into(), LONG).await.unwrap_err();
     assert_eq!(error, NetError::Unsupported { peer: address.clone(), theirs: 21, needs: VERSION });
     assert!(!error.is_transient() && !error.may_have_happened());
     assert!(error.to_string().contains(&address) && error.to_string().contains("upgrade that host"), "{error}");

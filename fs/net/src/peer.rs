@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_types::limits::PAYLOAD_MAX_BYTES;
 use forebay_wire::compat::OLDEST_VERSION;
-use forebay_wire::frame::Service;
+use forebay_wire::frame::{Kind, Service};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -20,6 +20,7 @@ use crate::connection::{Answer, Connection, Connector};
 use crate::error::NetError;
 use crate::handshake::Purpose;
 use crate::in_place::LandingGuard;
+use crate::payload::Payload;
 use crate::rdma::{Attempt, Route};
 
 /// How long calls fail at once after a failed connection attempt.
@@ -96,7 +97,7 @@ impl Peer {
         payload: Bytes,
         deadline: Duration,
     ) -> Result<Answer, NetError> {
-        self.call_since(OLDEST_VERSION, service, body, payload, deadline).await
+        self.call_since(OLDEST_VERSION, service, body, payload.into(), deadline).await
     }
 
     /// [`Self::call`] of a request that `needs` a protocol version. It is checked against the very connection that
@@ -106,7 +107,7 @@ impl Peer {
         needs: u16,
         service: Service,
         body: Vec<u8>,
-        payload: Bytes,
+        payload: Payload,
         deadline: Duration,
     ) -> Result<Answer, NetError> {
         match self.relay() {
@@ -120,13 +121,14 @@ impl Peer {
         (lane, needs): (usize, u16),
         service: Service,
         body: Vec<u8>,
-        payload: Bytes,
+        payload: Payload,
         deadline: Duration,
     ) -> Result<Answer, NetError> {
         let until = Instant::now() + deadline;
         let connection = self.connection_within(lane, deadline).await?;
         connection.require(needs)?;
-        connection.call(service, body, payload, until.saturating_duration_since(Instant::now())).await
+        let left = until.saturating_duration_since(Instant::now());
+        connection.request(service, Kind::Request, body, payload, None, left).await
     }
 
     /// Sends an idempotent chunk request over RDMA, falling back to TCP, and counts its payload bytes. The reply's
@@ -135,10 +137,11 @@ impl Peer {
         &self,
         needs: u16,
         body: Vec<u8>,
-        payload: Bytes,
+        payload: impl Into<Payload>,
         reply_bytes: usize,
         deadline: Duration,
     ) -> Result<(Answer, bool), NetError> {
+        let payload = payload.into();
         let (until, sent_bytes) = (Instant::now() + deadline, payload.len());
         let transport = self.shared.connector.transport();
         // An oversized request goes to the TCP path, which rejects it.

@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::frame_io::{FRAMES_PER_WRITE, Frame, STALL};
+use crate::frame_io::{FRAMES_PER_WRITE, Frame, SLICES_PER_WRITE, STALL, unwritten};
 use crate::stream::WriteHalf;
 
 /// An item in the send queue.
@@ -95,6 +95,11 @@ impl<T: OutgoingFrame> SendQueue<T> {
         !state.closed
     }
 
+    /// Drops the chosen items that are still queued.
+    pub fn withdraw(&self, is_chosen: impl Fn(&T) -> bool) {
+        self.lock().waiting.retain(|item| !is_chosen(item));
+    }
+
     /// Number of queued items.
     pub fn backlog(&self) -> usize {
         self.lock().waiting.len()
@@ -155,11 +160,7 @@ impl<T: OutgoingFrame> SendQueue<T> {
 
     /// Writes as much of the batch as the socket accepts without blocking, starting at byte `from`.
     fn try_write(&self, batch: &[T], from: usize) -> io::Result<usize> {
-        let mut slices = [IoSlice::new(&[]); 3 * FRAMES_PER_WRITE];
-        let parts = batch.iter().flat_map(|item| item.frame().parts());
-        let used = slices.iter_mut().zip(parts).map(|(slice, part)| *slice = IoSlice::new(part)).count();
-        let mut left = &mut slices[..used];
-        IoSlice::advance_slices(&mut left, from);
-        self.write.try_write_vectored(left)
+        let mut slices = [IoSlice::new(&[]); SLICES_PER_WRITE];
+        self.write.try_write_vectored(unwritten(batch.iter().map(T::frame), from, &mut slices))
     }
 }

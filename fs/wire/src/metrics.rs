@@ -14,7 +14,6 @@ pub enum Kind {
 /// A family of time series.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Metric {
-    /// Its name.
     pub name: &'static str,
     /// Its type.
     pub kind: Kind,
@@ -86,6 +85,8 @@ metrics! {
         "Time that the client took for a request of an application."
     CLIENT_DIRTY_BYTES: Gauge "forebay_client_dirty_bytes"
         "Written bytes that are not durable yet."
+    CLIENT_PAYLOAD_COPIED_BYTES: Counter "forebay_client_payload_copied_bytes_total"
+        "File data that the client has copied between its own buffers."
     CLIENT_FUSE_REQUESTS: Counter "forebay_client_fuse_requests_total"
         "Requests of the kernel that the client has answered."
     CLIENT_FUSE_WAITS: Counter "forebay_client_fuse_waits_total"

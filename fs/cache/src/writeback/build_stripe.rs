@@ -4,7 +4,7 @@ use bytes::Bytes;
 use forebay_erasure::{LayoutError, StripeLayout, compress};
 use forebay_types::{ByteRange, Codec, Extent, FrameRef, Geometry, Location, StripeId, StripeRef, limits};
 
-use crate::{Run, join};
+use crate::{Run, slices};
 
 /// Shorter runs are not compressed. Chunks consist of whole blocks, so it would save little.
 const COMPRESSED_FROM_BYTES: u64 = limits::INLINE_MAX as u64;
@@ -108,29 +108,24 @@ impl Piece {
 
 /// Splits a run into compressed frames and the uncompressed ranges between them.
 fn pieces(run: &Run, codec: Option<Codec>) -> Vec<Piece> {
-    let plain = |offset, stored: Vec<Bytes>| {
-        let len = stored.iter().map(|bytes| bytes.len() as u64).sum();
-        Piece { range: ByteRange::new(offset, len), stored, compressed: None }
-    };
     let Some(codec) = codec.filter(|_| run.len() >= COMPRESSED_FROM_BYTES) else {
-        return vec![plain(run.file_offset, run.pieces.clone())];
+        let range = ByteRange::new(run.file_offset, run.len());
+        return vec![Piece { range, stored: run.pieces.clone(), compressed: None }];
     };
-    let whole = join(run.pieces.clone());
-    let mut out: Vec<Piece> = Vec::new();
-    for start in (0..whole.len()).step_by(limits::FRAME_MAX_BYTES) {
-        let part = whole.slice(start..whole.len().min(start + limits::FRAME_MAX_BYTES));
-        let offset = run.file_offset + start as u64;
+    let (mut out, len) = (Vec::<Piece>::new(), run.len() as usize);
+    for start in (0..len).step_by(limits::FRAME_MAX_BYTES) {
+        let end = len.min(start + limits::FRAME_MAX_BYTES);
+        let part = slices(&run.pieces, start..end).expect("the range lies in the run");
+        let range = ByteRange::new(run.file_offset + start as u64, (end - start) as u64);
         match (compress::compress(codec, &part), out.last_mut()) {
-            (Some(frame), _) => out.push(Piece {
-                range: ByteRange::new(offset, part.len() as u64),
-                stored: vec![frame.stored.into()],
-                compressed: Some((codec, frame.blocks)),
-            }),
-            (None, Some(last)) if last.compressed.is_none() => {
-                last.range.len += part.len() as u64;
-                last.stored.push(part);
+            (Some(frame), _) => {
+                out.push(Piece { range, stored: vec![frame.stored.into()], compressed: Some((codec, frame.blocks)) });
             }
-            (None, _) => out.push(plain(offset, vec![part])),
+            (None, Some(last)) if last.compressed.is_none() => {
+                last.range.len += range.len;
+                last.stored.extend(part);
+            }
+            (None, _) => out.push(Piece { range, stored: part, compressed: None }),
         }
     }
     out

@@ -5,8 +5,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use forebay_direct::Record;
+use forebay_erasure::crc;
 use forebay_types::InodeId;
+use forebay_types::limits::BLOCK_BYTES;
 
+use super::appends::SentAppends;
 use super::requests::Origin;
 use super::{Entry, Recorder, WriteEntry};
 
@@ -17,6 +20,8 @@ struct Write {
     entry: WriteEntry,
     origin: Option<Origin>,
     record: Record,
+    /// The checksums of its blocks, if it consists of whole ones.
+    crcs: Option<Box<[u32]>>,
 }
 
 impl Write {
@@ -42,6 +47,7 @@ pub(crate) struct JournaledWrites {
     data_bytes: u64,
     replay: Option<Record>,
     time_set: Option<Record>,
+    pub appends: SentAppends,
 }
 
 impl JournaledWrites {
@@ -72,9 +78,30 @@ impl JournaledWrites {
     }
 
     fn insert(&mut self, order: u64, (entry, origin): (WriteEntry, Option<Origin>), data: &mut Bytes) {
-        let record = self.recorder.as_ref().and_then(|it| it.add_at(order, &Entry::Write(entry), data));
+        let is_whole = entry.offset.is_multiple_of(BLOCK_BYTES as u64) && data.len().is_multiple_of(BLOCK_BYTES);
+        let crcs = is_whole.then(|| crc::block_crcs(data).into_boxed_slice());
+        let data_crc = crcs.as_deref().map_or_else(|| crc::crc32c(data), crc::combine);
+        let record = self.recorder.as_ref().and_then(|it| it.add_at(order, &Entry::Write(entry), data_crc, data));
         self.data_bytes += data.len() as u64;
-        self.writes.extend(record.map(|record| ((entry.offset, order), Write { entry, origin, record })));
+        self.writes.extend(record.map(|record| ((entry.offset, order), Write { entry, origin, record, crcs })));
+    }
+
+    /// The block checksums of consecutive pieces of the file from `offset` on, if each is whole blocks of a write.
+    pub fn block_crcs(&self, mut offset: u64, pieces: &[Bytes]) -> Option<Vec<u32>> {
+        let mut crcs = Vec::new();
+        for piece in pieces {
+            let ((start, _), write) = self.writes.range(..=(offset, u64::MAX)).next_back()?;
+            let from = (offset - start) as usize;
+            let recorded = write.record.data().get(from..)?.get(..piece.len())?;
+            // Only the same memory is sure to hold the same bytes: the file may have been overwritten meanwhile.
+            let is_same = std::ptr::eq(recorded, &piece[..]);
+            if !is_same || !from.is_multiple_of(BLOCK_BYTES) || !piece.len().is_multiple_of(BLOCK_BYTES) {
+                return None;
+            }
+            crcs.extend_from_slice(&write.crcs.as_ref()?[from / BLOCK_BYTES..][..piece.len() / BLOCK_BYTES]);
+            offset += piece.len() as u64;
+        }
+        Some(crcs)
     }
 
     /// Records that the data has outlived its lease.
@@ -99,11 +126,13 @@ impl JournaledWrites {
     /// Removes what that flush has committed.
     pub fn end_flush(&mut self) {
         self.keep_only(self.flushing.0, self.flushing.1..u64::MAX);
+        self.appends.end_flush(self.flushing.1);
     }
 
     /// Removes the data from `size` on.
     pub fn truncate(&mut self, size: u64) {
         self.keep_only(self.last_order, 0..size);
+        self.appends.truncate(size);
     }
 
     /// Cuts the writes up to `last_order` down to a range.
@@ -127,3 +156,7 @@ impl JournaledWrites {
         }
     }
 }
+
+#[cfg(test)]
+#[path = "writes_tests.rs"]
+mod tests;

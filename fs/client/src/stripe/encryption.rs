@@ -30,6 +30,7 @@ pub(crate) fn append_ciphered(buffer: &mut PoolBuffer, cipher: &StripeCipher, of
         buffer.unfilled()[len..len + piece.len()].copy_from_slice(piece);
         len += piece.len();
     }
+    BufferPool::global().count_copy(len);
     cipher.apply(offset as u64, &mut buffer.unfilled()[..len]);
     buffer.advance(len);
 }

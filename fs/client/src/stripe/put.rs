@@ -2,6 +2,8 @@
 //!
 //! Up to [`CHUNKS_PER_BATCH`] stripes of one placement group form a batch, and each drive gets its chunks of all of
 //! them in one request. Every stripe still has its own receipts, and succeeds or fails by itself.
+//!
+//! Unless it is encrypted, data is sent from the buffers that it arrived in, with the checksums that it got for the journal.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +13,7 @@ use forebay_cache::{StripePieces, slices};
 use forebay_crypto::DataKey;
 use forebay_direct::{BufferPool, PoolBuffer};
 use forebay_erasure::{StripeLayout, crc};
-use forebay_net::{NetError, call_chunk};
+use forebay_net::{NetError, Payload, call_chunk};
 use forebay_types::{DriveId, Errno, Geometry, StripeId};
 use forebay_wire::chunk::{CHUNKS_PER_BATCH, ChunkError, ChunkReply, ChunkRequest, PutChunk, Receipt};
 use forebay_wire::map::ClusterMap;
@@ -62,6 +64,22 @@ impl From<ClientError> for WriteFailure {
     }
 }
 
+/// A stripe to write.
+#[derive(Clone)]
+pub(crate) struct NewStripe {
+    pub id: StripeId,
+    pub data: StripePieces,
+    /// The block checksums of all its data, if they are known already.
+    pub crcs: Option<Vec<u32>>,
+}
+
+/// The chunks for one drive, which stay in the buffers that they came in.
+struct Chunks {
+    /// The stripe and the block checksums of each.
+    crcs: Vec<(StripeId, Vec<u32>)>,
+    buffers: Vec<Bytes>,
+}
+
 /// The drives' replies for one stripe.
 #[derive(Clone, Default)]
 struct Replies {
@@ -94,14 +112,14 @@ impl Stripes {
 
     /// [`Self::write`] of data that is in several buffers.
     pub async fn write_pieces(&self, id: StripeId, data: StripePieces) -> Result<Vec<Receipt>, WriteFailure> {
-        self.write_batch(vec![(id, data)]).await.remove(0)
+        self.write_batch(vec![NewStripe { id, data, crcs: None }]).await.remove(0)
     }
 
     /// Writes 1 to [`CHUNKS_PER_BATCH`] stripes of one placement group, and returns the result of each in order.
     ///
     /// Every failure is that of a stripe, which the caller retries with a fresh map. That includes a group that this
     /// client's map lacks: shards allocate stripes in new groups as soon as a host is marked down.
-    pub async fn write_batch(&self, stripes: Vec<(StripeId, StripePieces)>) -> Vec<Result<Vec<Receipt>, WriteFailure>> {
+    pub async fn write_batch(&self, stripes: Vec<NewStripe>) -> Vec<Result<Vec<Receipt>, WriteFailure>> {
         let count = stripes.len();
         self.send_batch(stripes).await.unwrap_or_else(|error| (0..count).map(|_| Err(error.clone().into())).collect())
     }
@@ -109,25 +127,24 @@ impl Stripes {
     /// The outer error means that nothing was sent.
     async fn send_batch(
         &self,
-        stripes: Vec<(StripeId, StripePieces)>,
+        stripes: Vec<NewStripe>,
     ) -> Result<Vec<Result<Vec<Receipt>, WriteFailure>>, ClientError> {
         let map = self.cluster.map().await?;
-        let (pg, geometry) = (stripes[0].0.pg(), stripes[0].1.layout.geometry);
-        let fits = |(id, data): &(StripeId, StripePieces)| id.pg() == pg && data.layout.geometry == geometry;
+        let (pg, geometry) = (stripes[0].id.pg(), stripes[0].data.layout.geometry);
+        let fits = |NewStripe { id, data, .. }: &NewStripe| id.pg() == pg && data.layout.geometry == geometry;
         let is_batch = stripes.len() <= CHUNKS_PER_BATCH && stripes.iter().all(fits);
         let Some(group) = map.group(pg).filter(|_| is_batch) else {
             return Err(ClientError::UnexpectedReply { what: "a stripe's placement group" });
         };
-        let payloads = self.payloads(geometry, &stripes, self.data_key().await?)?;
-        let sizes: Vec<(StripeId, usize)> =
-            stripes.into_iter().map(|(id, data)| (id, data.layout.chunk_bytes as usize)).collect();
+        let slots = self.encode(geometry, &stripes, self.data_key().await?)?;
+        let ids: Vec<StripeId> = stripes.into_iter().map(|stripe| stripe.id).collect();
         let mut puts = FuturesUnordered::new();
-        for (index, (payload, &drive)) in payloads.into_iter().zip(&group.drives).enumerate() {
-            let put = self.put_chunks(&map, (drive, index as u8), geometry, &sizes, payload);
+        for (index, (chunks, &drive)) in slots.into_iter().zip(&group.drives).enumerate() {
+            let put = self.put_chunks(&map, (drive, index as u8), geometry, chunks);
             puts.push(async move { (drive, put.await) });
         }
         let mut missing: BTreeSet<DriveId> = group.drives.iter().copied().collect();
-        let (mut replies, mut until) = (vec![Replies::default(); sizes.len()], None);
+        let (mut replies, mut until) = (vec![Replies::default(); ids.len()], None);
         loop {
             let next = match until {
                 Some(until) => timeout_at(until, puts.next()).await,
@@ -152,30 +169,26 @@ impl Stripes {
             // With a stale map, every stripe would miss the same chunk.
             self.cluster.suspect_map();
         }
-        Ok(replies
-            .into_iter()
-            .zip(&sizes)
-            .map(|(stripe, (id, _))| stripe.result(*id, geometry.write_quorum()))
-            .collect())
+        Ok(replies.into_iter().zip(ids).map(|(stripe, id)| stripe.result(id, geometry.write_quorum())).collect())
     }
 
-    /// For each slot of the group, data first: its chunk of every stripe, one after the other.
-    fn payloads(
+    /// For each slot of the group, data first: its chunk of every stripe.
+    fn encode(
         &self,
         geometry: Geometry,
-        stripes: &[(StripeId, StripePieces)],
+        stripes: &[NewStripe],
         key: Option<&DataKey>,
-    ) -> Result<Vec<Bytes>, ClientError> {
+    ) -> Result<Vec<Chunks>, ClientError> {
         let failed = |reason: String| {
             tracing::error!(reason, "parity cannot be computed");
             ClientError::Posix(Errno::Io)
         };
-        let sizes = || stripes.iter().map(|(_, data)| data.layout.chunk_bytes as usize);
-        let mut payloads = Vec::with_capacity(geometry.width());
-        let ciphers: Vec<_> = stripes.iter().filter_map(|(id, _)| Some(key?.stripe_cipher(*id))).collect();
+        let sizes = || stripes.iter().map(|stripe| stripe.data.layout.chunk_bytes as usize);
+        let mut buffers: Vec<Vec<Bytes>> = Vec::with_capacity(geometry.width());
+        let ciphers: Vec<_> = stripes.iter().filter_map(|stripe| Some(key?.stripe_cipher(stripe.id))).collect();
         for index in 0..usize::from(geometry.data) {
             let (mut pieces, mut encrypted) = (Vec::new(), key.map(|_| BufferPool::global().take(sizes().sum())));
-            for (at, ((id, data), size)) in stripes.iter().zip(sizes()).enumerate() {
+            for (at, (NewStripe { id, data, .. }, size)) in stripes.iter().zip(sizes()).enumerate() {
                 let chunk = slices(&data.pieces, index * size..(index + 1) * size);
                 let chunk = chunk.ok_or_else(|| failed(format!("{id} has less data than its layout")))?;
                 match &mut encrypted {
@@ -183,20 +196,25 @@ impl Stripes {
                     None => pieces.extend(chunk),
                 }
             }
-            payloads.push(encrypted.map_or_else(|| gather(pieces), PoolBuffer::freeze));
+            buffers.push(encrypted.map_or(pieces, |buffer| vec![buffer.freeze()]));
         }
         let mut parity: Vec<PoolBuffer> =
             (0..geometry.parity).map(|_| BufferPool::global().take(sizes().sum())).collect();
-        let mut at = 0;
-        for size in sizes() {
-            let data: Vec<&[u8]> = payloads.iter().map(|payload| &payload[at..at + size]).collect();
+        let (mut crcs, mut at) = (vec![Vec::new(); geometry.width()], 0);
+        for (stripe, size) in stripes.iter().zip(sizes()) {
+            let data: Vec<_> = buffers.iter().filter_map(|slot| slices(slot, at..at + size)).collect();
             let mut chunks: Vec<&mut [u8]> = parity.iter_mut().map(|buffer| &mut buffer.unfilled()[..size]).collect();
-            self.codec.encode_into(geometry, &data, &mut chunks).map_err(|error| failed(error.to_string()))?;
+            // Checksums cover the bytes that the drives get.
+            let known = stripe.crcs.as_deref().filter(|_| key.is_none());
+            let found = self.codec.encode_into(geometry, (&data, known), &mut chunks);
+            for (slot, chunk) in crcs.iter_mut().zip(found.map_err(|error| failed(error.to_string()))?) {
+                slot.push((stripe.id, chunk));
+            }
             parity.iter_mut().for_each(|buffer| buffer.advance(size));
             at += size;
         }
-        payloads.extend(parity.into_iter().map(PoolBuffer::freeze));
-        Ok(payloads)
+        buffers.extend(parity.into_iter().map(|buffer| vec![buffer.freeze()]));
+        Ok(crcs.into_iter().zip(buffers).map(|(crcs, buffers)| Chunks { crcs, buffers }).collect())
     }
 
     /// Writes one chunk to a drive.
@@ -208,36 +226,31 @@ impl Stripes {
         drive: DriveId,
         chunk: Bytes,
     ) -> Result<Receipt, PutFailure> {
-        let sizes = [(stripe, chunk.len())];
-        self.put_chunks(map, (drive, index), geometry, &sizes, chunk).await.remove(0)
+        let chunks = Chunks { crcs: vec![(stripe, crc::block_crcs(&chunk))], buffers: vec![chunk] };
+        self.put_chunks(map, (drive, index), geometry, chunks).await.remove(0)
     }
 
-    /// Sends a drive chunk `index` of each stripe in one request, and returns one result per stripe. `sizes` gives each
-    /// chunk's length in the payload.
+    /// Sends a drive chunk `index` of each stripe in one request, and returns one result per stripe.
     async fn put_chunks(
         &self,
         map: &ClusterMap,
         (drive, index): (DriveId, u8),
         geometry: Geometry,
-        sizes: &[(StripeId, usize)],
-        payload: Bytes,
+        Chunks { crcs, buffers }: Chunks,
     ) -> Vec<Result<Receipt, PutFailure>> {
+        let count = crcs.len();
         let Some(peer) = map.drive(drive).and_then(|d| self.cluster.host(map, d.host)) else {
-            return vec![Err(format!("{drive} is not in the map").into()); sizes.len()];
+            return vec![Err(format!("{drive} is not in the map").into()); count];
         };
-        let (mut chunks, mut at) = (Vec::with_capacity(sizes.len()), 0);
-        for &(stripe, size) in sizes {
-            let crcs = crc::block_crcs(&payload[at..at + size]);
-            chunks.push(PutChunk { drive, stripe, index, geometry, epoch: map.epoch, crcs });
-            at += size;
-        }
+        let put = |(stripe, crcs)| PutChunk { drive, stripe, index, geometry, epoch: map.epoch, crcs };
+        let chunks: Vec<PutChunk> = crcs.into_iter().map(put).collect();
         let request = match <[PutChunk; 1]>::try_from(chunks) {
             Ok([put]) if self.uses_spare => ChunkRequest::PutSpare(put),
             Ok([put]) => ChunkRequest::Put(put),
             Err(chunks) => ChunkRequest::PutBatch { chunks, spare: self.uses_spare },
         };
-        let reply = call_chunk(&peer, &request, payload, self.cluster.call_timeout()).await;
-        let results = results_of(drive, sizes.len(), reply);
+        let reply = call_chunk(&peer, &request, Payload::Many(buffers), self.cluster.call_timeout()).await;
+        let results = results_of(drive, count, reply);
         if results.iter().any(Result::is_ok) {
             self.cluster.count_answer();
         } else if let Some(drive) =
@@ -265,18 +278,6 @@ fn results_of(
         Err(error) => error.to_string().into(),
     };
     vec![Err(failure); count]
-}
-
-/// Concatenates the pieces into a pool buffer, unless there is only one.
-fn gather(pieces: Vec<Bytes>) -> Bytes {
-    match <[Bytes; 1]>::try_from(pieces) {
-        Ok([one]) => one,
-        Err(pieces) => {
-            let mut buffer = BufferPool::global().take(pieces.iter().map(Bytes::len).sum());
-            pieces.iter().for_each(|piece| buffer.extend_from_slice(piece));
-            buffer.freeze()
-        }
-    }
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use super::run_bounded::run_bounded;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
 use crate::dedup::{Author, Claim};
+use crate::stripe::NewStripe;
 use crate::stripe::pool::UncommittedStripe;
 
 /// Batches of one file in flight at once: 32 stripes.
@@ -25,6 +26,8 @@ pub(super) const BATCHES_AT_ONCE: usize = 8;
 const FULL_STRIPES: u32 = 3;
 /// Pause between attempts while a writer waits for that. Hosts do not notify clients of an erasure.
 const FREEING_PAUSE: Duration = Duration::from_millis(500);
+/// Compression backs off only for stripes that have a run of this length.
+const STREAM_RUN_BYTES: u64 = limits::CHUNK_MAX_BYTES as u64;
 
 // All extents that deduplication finds for a flush go into one commit.
 const _: () = assert!(BLOCKS_PER_MESSAGE * EXTENTS_PER_HINT <= limits::EXTENTS_PER_MESSAGE);
@@ -160,10 +163,9 @@ impl WriteBack {
         let (mut stripes, mut batch, mut sent) = (stripes.into_iter(), Vec::new(), Vec::new());
         for ((id, geometry, stripe), runs) in ids.into_iter().zip(&mut stripes) {
             let (now, later) = split(runs, usize::from(geometry.data) * limits::CHUNK_MAX_BYTES);
-            let (data, extents) =
-                build_stripe_pieces(id, geometry, std::slice::from_ref(&now), codec).map_err(bad_layout)?;
-            batch.push((id, data.clone()));
-            sent.push((stripe.holding(data), extents, now, later));
+            let (new, extents) = self.build(ino, (id, geometry), &now, codec)?;
+            sent.push((stripe.holding(new.data.clone()), extents, now, later));
+            batch.push(new);
         }
         let send = async {
             let slot = async { Ok(self.stripes.batch_slots.acquire().await) };
@@ -176,12 +178,7 @@ impl WriteBack {
         for ((stripe, extents, now, later), result) in sent.into_iter().zip(results?) {
             match result {
                 Ok(receipts) => {
-                    done.push(Written {
-                        extents: extents.into_iter().flatten().collect(),
-                        receipts,
-                        stripes: vec![stripe],
-                        claims: Vec::new(),
-                    });
+                    done.push(Written { extents, receipts, stripes: vec![stripe], claims: Vec::new() });
                     left.extend((!later.is_empty()).then_some((later, None)));
                 }
                 Err(failure) => left.push((now.into_iter().chain(later).collect(), Some(stripe.refused(failure)))),
@@ -216,11 +213,11 @@ impl WriteBack {
         while !rest.is_empty() {
             let (id, geometry, stripe) = self.pool.take(&self.shards, ino.shard(), class).await?;
             let (now, later) = split(rest, usize::from(geometry.data) * limits::CHUNK_MAX_BYTES);
-            let (data, extents) =
-                build_stripe_pieces(id, geometry, std::slice::from_ref(&now), codec).map_err(bad_layout)?;
-            match self.stripes.write_pieces(id, data.clone()).await {
+            let (new, extents) = self.build(ino, (id, geometry), &now, codec)?;
+            let data = new.data.clone();
+            match self.stripes.write_batch(vec![new]).await.remove(0) {
                 Ok(receipts) => {
-                    done.extents.extend(extents.into_iter().flatten());
+                    done.extents.extend(extents);
                     done.receipts.extend(receipts);
                     done.stripes.push(stripe.holding(data));
                     rest = later;
@@ -232,6 +229,29 @@ impl WriteBack {
             }
         }
         Ok(done)
+    }
+
+    /// Builds a stripe from runs of one file, with what the file's state knows about them.
+    fn build(
+        &self,
+        ino: InodeId,
+        (id, geometry): (StripeId, Geometry),
+        runs: &[Run],
+        codec: Option<Codec>,
+    ) -> Result<(NewStripe, Vec<Extent>), ClientError> {
+        let file = self.files.find(ino);
+        let stream = file.as_ref().filter(|_| runs.iter().any(|run| run.len() >= STREAM_RUN_BYTES));
+        let codec = codec.filter(|_| stream.is_none_or(|file| file.lock().compression.next_is_probed()));
+        let (data, extents) = build_stripe_pieces(id, geometry, &[runs.to_vec()], codec).map_err(bad_layout)?;
+        let extents: Vec<Extent> = extents.into_iter().flatten().collect();
+        let crcs = file.zip(runs.first()).and_then(|(file, first)| {
+            let mut state = file.lock();
+            if extents.iter().any(|extent| matches!(extent.location, Location::Compressed(_))) {
+                state.compression.reset();
+            }
+            state.journaled.block_crcs(first.file_offset, &data.pieces)
+        });
+        Ok((NewStripe { id, data, crcs }, extents))
     }
 
     /// Pauses and refreshes the map after a stripe of `runs` failed with `error`; returns that error if no retry is left.
@@ -290,7 +310,9 @@ pub(super) fn build_fitting_stripe(
     files: &[Vec<Run>],
     codec: Option<Codec>,
 ) -> Result<BuiltStripe, ClientError> {
-    build_stripe(stripe, geometry, files, codec).map_err(bad_layout)
+    let built = build_stripe(stripe, geometry, files, codec).map_err(bad_layout)?;
+    BufferPool::global().count_copy(built.data.len());
+    Ok(built)
 }
 
 fn bad_layout(error: LayoutError) -> ClientError {

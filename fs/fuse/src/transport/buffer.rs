@@ -2,6 +2,7 @@
 //!
 //! A request that fills at least half of its buffer keeps it: the data is used in place, and the buffer returns to the
 //! pool when the last reference is dropped. A smaller request is copied out, so that it does not pin a large buffer.
+//! From [`POOLED_FROM_BYTES`] on the copy is in the pool too, where a journal can keep the data without a second copy.
 //!
 //! A thread that is being killed cannot fault in a page, and the kernel then fails the request that it was copying. So the
 //! pages that a request may reach are touched before the read, and those of a reply before the write.
@@ -11,6 +12,9 @@ use forebay_direct::{BufferPool, PoolBuffer};
 
 /// The smallest page of any kernel.
 pub(super) const PAGE_BYTES: usize = 4096;
+
+/// A write's header costs a whole page of the pool, which would be too large a share of a shorter request.
+const POOLED_FROM_BYTES: usize = 8 * PAGE_BYTES;
 
 /// Faults in the pages of a reply's data.
 pub(super) fn touch(data: &[u8]) {
@@ -46,7 +50,15 @@ impl Buffer {
     pub fn fill(&mut self, len: usize) -> Bytes {
         let bytes = self.memory().len();
         if len < bytes / 2 {
-            return Bytes::copy_from_slice(&self.memory()[..len]);
+            let request = &self.memory.unfilled()[..len];
+            if len >= POOLED_FROM_BYTES {
+                return self.pool.copy_in(request);
+            }
+            // Shorter requests are mostly metadata.
+            if len >= PAGE_BYTES {
+                self.pool.count_copy(len);
+            }
+            return Bytes::copy_from_slice(request);
         }
         self.memory.advance(len);
         let next = Self::new(self.pool, bytes).resident(self.resident_bytes);

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use forebay_client::Cluster;
 use forebay_control::node::{PathBytes, PathReport};
+use forebay_direct::{BufferPool, PoolKeeper};
 
 use super::document::Document;
 use crate::Traffic;
@@ -36,10 +37,11 @@ pub(super) struct JobPaths {
     start: PathBytes,
     /// Why not all of its inputs use the dataset mount.
     main_mount_reason: Option<String>,
-    errors: Arc<ErrorsOfJob>,
+    pub errors: Arc<ErrorsOfJob>,
     _warming: Vec<Arc<Warming>>,
     watched: Arc<Watched>,
     _note: Option<Arc<forebay_direct::Record>>,
+    _pool: Arc<PoolKeeper>,
 }
 
 impl JobPaths {
@@ -105,6 +107,7 @@ impl DataPaths {
             _warming: warming.unwrap_or_default(),
             watched: self.traffic.checkpoints.watch(job, &document.unmarked_checkpoints),
             _note: None,
+            _pool: Arc::new(BufferPool::global().keep()),
         }
         .noted(job.0)
     }
@@ -126,6 +129,7 @@ impl DataPaths {
             _warming: Vec::new(),
             watched,
             _note: None,
+            _pool: Arc::new(BufferPool::global().keep()),
         }
         .noted(saved.job)
     }

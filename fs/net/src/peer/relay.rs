@@ -12,6 +12,7 @@ use forebay_wire::relay::{Enclosed, Origin};
 use super::Peer;
 use crate::connection::Answer;
 use crate::error::NetError;
+use crate::payload::Payload;
 
 impl Peer {
     /// The host that relays the calls to this one, if any.
@@ -29,11 +30,10 @@ impl Peer {
     /// Whether the host answers within `deadline`, through `relay` or directly.
     pub async fn answers(&self, relay: Option<&Self>, deadline: Duration) -> bool {
         let (service, body) = (Service::Cluster, forebay_wire::encode(&ClusterRequest::Identify));
+        let none = Bytes::new().into();
         match relay {
-            Some(relay) => {
-                self.call_through(relay, OLDEST_VERSION, service, body, Bytes::new(), deadline).await.is_ok()
-            }
-            None => self.call_on((0, OLDEST_VERSION), service, body, Bytes::new(), deadline).await.is_ok(),
+            Some(relay) => self.call_through(relay, OLDEST_VERSION, service, body, none, deadline).await.is_ok(),
+            None => self.call_on((0, OLDEST_VERSION), service, body, none, deadline).await.is_ok(),
         }
     }
 
@@ -45,7 +45,8 @@ impl Peer {
         deadline: Duration,
     ) -> Result<Answer, NetError> {
         let body = forebay_wire::encode(&ClusterRequest::Relayed { origin, request });
-        self.call_on((self.relay_lane(Service::Chunk), OLDEST_VERSION), Service::Cluster, body, payload, deadline).await
+        let lane = self.relay_lane(Service::Chunk);
+        self.call_on((lane, OLDEST_VERSION), Service::Cluster, body, payload.into(), deadline).await
     }
 
     pub(super) async fn call_through(
@@ -54,7 +55,7 @@ impl Peer {
         needs: u16,
         service: Service,
         body: Vec<u8>,
-        payload: Bytes,
+        payload: Payload,
         deadline: Duration,
     ) -> Result<Answer, NetError> {
         let request = Enclosed { service: service as u8, body: body.into() };

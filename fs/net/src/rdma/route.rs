@@ -18,6 +18,7 @@ use super::proof::{Nonces, Side, draw_nonce};
 use super::transport::Enabled;
 use crate::connection::{Answer, Connection, Connector};
 use crate::key::ClusterKey;
+use crate::payload::Payload;
 
 /// What became of a request that was offered to RDMA. Unless it was answered, it is repeated over TCP.
 #[derive(Debug)]
@@ -101,7 +102,7 @@ impl Route {
     }
 
     /// Sends a chunk request over a link, if there is one, and waits for the reply at most until `until`.
-    pub async fn call(self: &Arc<Self>, body: &[u8], payload: &Bytes, reply_bytes: usize, until: Instant) -> Attempt {
+    pub async fn call(self: &Arc<Self>, body: &[u8], payload: &Payload, reply_bytes: usize, until: Instant) -> Attempt {
         let Some(enabled) = self.connector.transport().enabled() else { return Attempt::NotSent };
         if let Some((mut done, wait_until)) = self.connecting(enabled) {
             // Whichever way the wait ends, the state says what to do.
@@ -110,7 +111,7 @@ impl Route {
         let chosen = lock(&self.state).choose();
         let Some((calls, load)) = chosen else { return Attempt::NotSent };
         let (caller, attempt) = oneshot::channel();
-        let (body, payload) = (Bytes::copy_from_slice(body), payload.clone());
+        let (body, payload) = (Bytes::copy_from_slice(body), payload.contiguous());
         let call = Call { body, payload, reply_bytes, until, caller, load };
         if !matches!(timeout_at(until, calls.send(call)).await, Ok(Ok(()))) {
             return Attempt::NotSent;

@@ -130,6 +130,7 @@ impl Channel {
         let mut copy = BufferPool::global().take(len);
         self.endpoint.copy_out(piece.buffer as usize, &mut copy.unfilled()[..len]);
         copy.advance(len);
+        BufferPool::global().count_copy(len);
         let author = Some(Author::new(self.uid, self.pid));
         let writer = Writer { ino, id: handle.0, unprivileged: self.uid != 0, author };
         let write = pin!(ops.fs.write(writer, piece.offset, copy.freeze()));
