@@ -166,6 +166,7 @@ impl Filesystem {
         self.spawn("lease-renewal", |fs| LeaseKeeper::clone(&fs.keeper).run_lease_renewal());
         self.spawn("lease-eviction", |fs| LeaseKeeper::clone(&fs.keeper).run_lease_eviction());
         self.spawn("operation-log", |fs| async move { fs.shards.log().run().await });
+        self.spawn("displaced-files", crate::replay::displaced::run);
         self.spawn("access-times", Self::run_access_sender);
         self.spawn("kept-access-times", Self::end_kept_accesses);
         self.spawn("expired-closes", Self::flush_expired_closes);
@@ -239,31 +240,26 @@ impl Filesystem {
     }
 
     /// The filesystem's id.
-    #[must_use]
     pub fn id(&self) -> FsId {
         self.shards.fs
     }
 
     /// The filesystem's name.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// The cluster that hosts the filesystem.
-    #[must_use]
     pub fn cluster(&self) -> &Cluster {
         &self.shards.cluster
     }
 
     /// The session.
-    #[must_use]
     pub fn session(&self) -> SessionId {
         self.shards.session.id()
     }
 
     /// The root directory.
-    #[must_use]
     pub fn root(&self) -> InodeId {
         InodeId::ROOT
     }

@@ -3,6 +3,7 @@
 //! Each part of the client holds the [`Record`]s of its own state, and changes them under its own lock. A kill can come
 //! between any two changes, so a new record is added before the one that it replaces is dropped.
 
+mod appends;
 mod operations;
 pub(crate) mod requests;
 mod writes;
@@ -118,6 +119,17 @@ pub(crate) enum Entry<'a> {
         ino: InodeId,
         size: u64,
     },
+    /// The file's appended data up to `end` may have been committed as the mutation `sequence`.
+    Append {
+        ino: InodeId,
+        end: u64,
+        sequence: u64,
+    },
+    /// A replayed create whose file may still lack this directory entry.
+    Displaced {
+        create: LoggedOp,
+        entry: Option<(InodeId, Bytes)>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -198,12 +210,13 @@ impl Recorder {
 
     /// Also replaces `data` with the journal's copy.
     pub fn add_with(&self, entry: &Entry<'_>, data: &mut Bytes) -> Option<Record> {
-        self.add_at(self.next_order(), entry, data)
+        self.journal()?;
+        self.add_at(self.next_order(), entry, crc32c(data), data)
     }
 
-    fn add_at(&self, order: u64, entry: &Entry<'_>, data: &mut Bytes) -> Option<Record> {
+    fn add_at(&self, order: u64, entry: &Entry<'_>, data_crc: u32, data: &mut Bytes) -> Option<Record> {
         let journal = self.journal()?;
-        let mut head = forebay_wire::encode_after(Vec::with_capacity(128), &(order, crc32c(data), entry));
+        let mut head = forebay_wire::encode_after(Vec::with_capacity(128), &(order, data_crc, entry));
         head.extend(crc32c(&head).to_le_bytes());
         let record = journal.add(&head, std::mem::take(data));
         *data = record.data().clone();

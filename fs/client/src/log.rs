@@ -332,10 +332,14 @@ impl Shards {
                 core.release_lease(*ino, None);
             }
         }
+        self.invalidate_listener(lost);
+    }
+
+    pub(crate) fn invalidate_listener(&self, inodes: Vec<InodeId>) {
         // Use a separate task: the sender may hold the kernel's lock on a directory that must be invalidated.
         let leases = self.leases.clone();
         tokio::spawn(async move {
-            for ino in lost {
+            for ino in inodes {
                 leases.forget(ino).await;
             }
         });

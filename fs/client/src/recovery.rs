@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::HeldLocks;
+use forebay_cache::{DelegationCache, HeldLocks};
 use forebay_direct::{Journal, monotonic_ns};
 use forebay_erasure::StripeLayout;
 use forebay_types::{Cred, Errno, InodeId, ShardId, StripeId};
@@ -26,6 +26,7 @@ use crate::journal::{self, Entry, Notes, SessionEntry, Subject, WriteEntry};
 use crate::leases::keeper::LeaseKeeper;
 use crate::leases::{InheritedLeases, Leases};
 use crate::namespace::expect_attr;
+use crate::replay::displaced;
 use crate::session::{SequenceGuard, Session};
 use crate::shard::Shards;
 use crate::write_back::FILES_AT_ONCE;
@@ -59,7 +60,6 @@ impl Filesystem {
     }
 
     /// Returns a handle for adding the caller's own records to the journal.
-    #[must_use]
     pub fn notes(&self) -> Notes {
         Notes(self.shards.leases.recorder.clone())
     }
@@ -112,7 +112,6 @@ pub struct Recovery {
 
 impl Recovery {
     /// Whether a journal has a session that its client has not ended, or cannot be read.
-    #[must_use]
     pub fn is_needed(journal: &File) -> bool {
         journal::read(journal).map_or(true, |entries| entries.iter().any(|(it, _)| matches!(it, Entry::Session(_))))
     }
@@ -168,6 +167,13 @@ impl Recovery {
                 Entry::Note(head) => this.notes.push((head, data)),
                 Entry::Patch { ino, offset } => this.patches.push((ino, offset, data)),
                 Entry::Write(write) => this.restore_write(write, data),
+                Entry::Append { ino, end, sequence } => {
+                    let Shards { session, leases, files, .. } = &this.fs.shards;
+                    let number = Arc::new(session.number_again(sequence));
+                    files.get(ino).lock().journaled.appends.add(&leases.recorder, (ino, end), number);
+                }
+                // It may have been appended to the other file already, so it stays.
+                Entry::Displaced { create, entry } => this.fs.shards.add_displaced(create, entry, false),
                 Entry::WriteReplay { ino, since_ms } => replays.push((ino, since_ms)),
                 Entry::TimeSet { ino } => this.fs.files.get(ino).lock().touch.at = None,
                 Entry::Truncation { ino, size } => this.truncations.push((ino, size)),
@@ -229,13 +235,11 @@ impl Recovery {
 
     /// The session. Set its [listener for losses](Filesystem::on_loss) before [`Self::store`], and
     /// [end it](Filesystem::abandon) afterwards.
-    #[must_use]
     pub fn filesystem(&self) -> &Filesystem {
         &self.fs
     }
 
     /// The head and the data of each [note](Notes), oldest first.
-    #[must_use]
     pub fn notes(&self) -> &[(Bytes, Bytes)] {
         &self.notes
     }
@@ -279,6 +283,7 @@ impl Recovery {
             self.register();
         }
         // These need other nodes' leases, and those nodes may have waited for this one's.
+        displaced::finish_despite_outages(&self.fs).await;
         for (ino, offset, both) in &self.patches {
             let pages = (both.slice(..both.len() / 2), both.slice(both.len() / 2..));
             if let Err(error) = self.fs.merge_pages(*ino, *offset, pages, std::future::pending()).await {
@@ -300,7 +305,7 @@ impl Recovery {
 
     async fn flush(&self, truncations: &[(InodeId, u64)]) {
         let mut pause = PAUSE.0;
-        while self.fs.dirty_bytes() + self.fs.operations_not_sent() > 0 {
+        while self.fs.dirty_bytes() + self.fs.shards.leases.delegations.look(DelegationCache::pending) > 0 {
             if let Err(error) = Box::pin(self.attempt(truncations)).await {
                 tracing::info!(%error, "cannot store a killed client's work yet");
                 // No event signals that the cluster is back.

@@ -4,6 +4,9 @@
 //! lease. The shard drops what another client has changed since the leases ended, and that is a [loss](crate::loss).
 //! Appended data is never dropped for that reason: the shard moves it to the file's end.
 
+pub(crate) mod displaced;
+mod pieces;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, PoisonError};
 
@@ -11,6 +14,7 @@ use forebay_types::{Cred, Errno, InodeId, ShardId, limits};
 use forebay_wire::level::Level;
 use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Named, Overlap, Replay, ReplayedOp};
 
+use self::displaced::DisplacedFiles;
 use crate::journal::{Entry, Subject};
 use crate::leases::Leases;
 use crate::shard::{Fence, Shards};
@@ -37,13 +41,16 @@ struct Contact {
     lost_locks: HashSet<InodeId>,
 }
 
-/// For each shard, when its leases last expired and when the session last registered, by [`Leases::now`].
 #[derive(Default)]
-pub(crate) struct Contacts(Mutex<HashMap<ShardId, Contact>>);
+pub(crate) struct Contacts {
+    /// For each shard, when its leases last expired and when the session last registered, by [`Leases::now`].
+    shards: Mutex<HashMap<ShardId, Contact>>,
+    pub displaced: DisplacedFiles,
+}
 
 impl Contacts {
     fn with<T>(&self, shard: ShardId, work: impl FnOnce(&mut Contact) -> T) -> T {
-        work(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(shard).or_default())
+        work(self.shards.lock().unwrap_or_else(PoisonError::into_inner).entry(shard).or_default())
     }
 
     /// Records an expiry, and returns the latest one.
@@ -125,6 +132,11 @@ impl Shards {
         };
         let replay = match fence {
             Some(Fence::Batch { .. }) => self.leases.delegations.look(|mirrors| mirrors.batch_to_replay(shard)),
+            Some(Fence::Piece { .. }) => self
+                .leases
+                .delegations
+                .look(|mirrors| mirrors.progress(shard).1)
+                .map(|since_ms| (since_ms, as_replayed())),
             Some(Fence::File { file, .. }) => file.lock().replays_since_ms().map(|since_ms| (since_ms, as_replayed())),
             None => None,
         };
@@ -154,26 +166,43 @@ impl Shards {
 
     /// Handles the reply to a batch that was replayed, or now must be, and returns true. For any other batch it only
     /// reports what is about to be lost.
-    pub(crate) fn settle_replay(&self, shard: ShardId, batch: u64, reply: &MetaReply) -> bool {
+    pub(crate) async fn settle_replay(
+        &self,
+        shard: ShardId,
+        batch: u64,
+        reply: &MetaReply,
+    ) -> Result<bool, ClientError> {
         let delegations = &self.leases.delegations;
         if !delegations.look(|mirrors| mirrors.is_in_flight(shard, batch)) {
-            return false;
+            return Ok(false);
         }
         match (reply, delegations.look(|mirrors| mirrors.batch_to_replay(shard))) {
             (MetaReply::Logged { failed, .. }, Some((_, ops))) => {
-                let lost: Vec<ReplayedOp> =
-                    failed.iter().filter_map(|(at, _)| ops.get(*at as usize).cloned()).collect();
+                let failed = Vec::from_iter(failed.iter().filter_map(|(at, error)| {
+                    ops.get(*at as usize..)?.split_first().map(|(refused, later)| (refused, error, later))
+                }));
+                for &(refused, error, later) in &failed {
+                    if pieces::is_too_large(error) {
+                        self.replay_in_pieces((shard, batch), refused, later).await?;
+                    }
+                }
+                let (log, mut lost) = (delegations.look(|mirrors| mirrors.unacknowledged(shard)), Vec::new());
+                for (refused, error, _) in failed {
+                    if !self.note_displaced(refused, error, &log) {
+                        lost.push(refused.clone());
+                    }
+                }
                 let lost = self.report_operations(lost, None);
                 if lost > 0 {
                     tracing::error!(%shard, lost, "dropped operations that conflict with another node's changes");
                 }
                 delegations.end_replayed(shard, batch, lost);
                 self.withhold_from_replay(shard, []);
-                return true;
+                return Ok(true);
             }
             (MetaReply::Error(MetaError::Posix(Errno::Stale)), _) => {
                 self.end_delegations(shard, self.leases.unprotected_since_ms(shard) - limits::LEASE_MS as i64);
-                return true;
+                return Ok(true);
             }
             (MetaReply::Logged { failed, .. }, None) if !failed.is_empty() => {
                 let refused = ClientError::LogRefused { shard, failed: failed.len(), reason: failed[0].1.clone() };
@@ -181,6 +210,6 @@ impl Shards {
             }
             _ => {}
         }
-        false
+        Ok(false)
     }
 }

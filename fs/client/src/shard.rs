@@ -19,7 +19,8 @@ use crate::file::{File, Files};
 use crate::journal::{Subject, requests};
 use crate::leases::Leases;
 use crate::namespace::accesses::Accesses;
-use crate::session::Session;
+use crate::replay::APPENDER;
+use crate::session::{SequenceGuard, Session};
 use crate::space::freed::{self, FreedSpace};
 use crate::{ClientError, Cluster};
 
@@ -51,6 +52,8 @@ pub(crate) enum Fence<'a> {
     },
     /// The delegations under which the batch's operations ran have not been lost.
     Batch { shard: ShardId, number: u64 },
+    /// The same for a piece of one of the batch's commits.
+    Piece { shard: ShardId, number: u64 },
 }
 
 impl Fence<'_> {
@@ -58,8 +61,10 @@ impl Fence<'_> {
         match *self {
             Self::File { file, lost } if file.times_lost() == lost => Ok(()),
             Self::File { file, .. } => Err(ClientError::LeaseLost { ino: file.ino }),
-            Self::Batch { shard, number } if leases.delegations.look(|m| m.is_in_flight(shard, number)) => Ok(()),
-            Self::Batch { .. } => Err(ClientError::DelegationLost { ops: 0 }),
+            Self::Batch { shard, number } | Self::Piece { shard, number } => {
+                let is_in_flight = leases.delegations.look(|mirrors| mirrors.is_in_flight(shard, number));
+                if is_in_flight { Ok(()) } else { Err(ClientError::DelegationLost { ops: 0 }) }
+            }
         }
     }
 }
@@ -282,11 +287,35 @@ impl Shards {
         let fallback = attempts.within(UNSENT, Box::pin(self.fallback(&op))).await?;
         self.session.until_open(&attempts).await?;
         let number = self.session.number()?;
-        let (id, _number) = (number.id, requests::note_sent(shard, &op, number));
+        let (id, number) = (number.id, requests::note_sent(shard, &op, number).map(Arc::new));
+        if let (Some(Fence::File { file, .. }), MutateOp::Commit { size_at_least, behind: true, .. }, Some(number)) =
+            (fence, &op, &number)
+            && *cred == APPENDER
+        {
+            file.lock().journaled.appends.add(&self.leases.recorder, (file.ino, *size_at_least), number.clone());
+        }
         let kept = fallback.is_sealed().then(|| op.clone());
         let answer = self.call_in(attempts, shard, self.mutation(id, cred, op), fence).await;
         Box::pin(fallback.end(kept.as_ref(), answer.as_ref().ok())).await;
         answer
+    }
+
+    /// Sends a mutation without effect under an earlier one's id. If that one has run, the shard repeats its reply.
+    /// Returns `None` if it has not run, and otherwise the inode that it has created, if any.
+    pub async fn outcome(
+        &self,
+        shard: ShardId,
+        number: &SequenceGuard,
+    ) -> Result<Option<Option<InodeId>>, ClientError> {
+        let call = self.mutation(number.id, &Cred::ROOT, MutateOp::ReserveInodes { count: 0 });
+        Ok(match self.call(shard, call).await.map(|answer| answer.reply) {
+            Ok(MetaReply::Inodes { .. } | MetaReply::Error(MetaError::Posix(_))) => None,
+            Ok(MetaReply::Logged { failed, .. }) if !failed.is_empty() => None,
+            Ok(MetaReply::Entry { ino, created, .. }) => Some(created.then_some(ino)),
+            Ok(_) => Some(None),
+            Err(ClientError::Split { .. } | ClientError::NotDurable { .. }) => None,
+            Err(error) => return Err(error),
+        })
     }
 
     /// Calls a shard's leader, with a deadline of its own.

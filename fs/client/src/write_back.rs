@@ -278,8 +278,13 @@ impl WriteBack {
         let may_be_logged = stripes.iter().filter(|_| flush_batch.behind).filter_map(UncommittedStripe::data);
         let _keeping = self.shards.log().keep(&self.stripes, may_be_logged.collect()).await?;
         // Appended data has a commit of its own, so that a replay can move it.
-        let (from, mut is_whole) = (appended_from.unwrap_or(TO_END), true);
-        for (part, cred) in [(ByteRange::between(0, from), Cred::ROOT), (ByteRange::between(from, TO_END), APPENDER)] {
+        let from = appended_from.unwrap_or(TO_END);
+        let unsent =
+            if behind && from < TO_END { self.shards.appended_to(flush_batch.file).await?.max(from) } else { from };
+        let mut is_whole =
+            extents.iter().all(|extent| extent.range.end() <= from || extent.range.offset.max(from) >= unsent);
+        for (part, cred) in [(ByteRange::between(0, from), Cred::ROOT), (ByteRange::between(unsent, TO_END), APPENDER)]
+        {
             let extents = Vec::from_iter(extents.iter().filter_map(|extent| extent.clip(part)));
             let Some(size_at_least) = extents.last().map(|last| last.range.end()) else { continue };
             let receipts = receipts.clone();

@@ -18,6 +18,8 @@ pub const ENTRY_VERSION: u8 = 11;
 const SPLIT_ABOVE: Tag = Tag::optional(1);
 /// Stands for [`Entry::quiet_accesses`].
 const QUIET_ACCESSES: Tag = Tag::required(2);
+/// Stands for [`Entry::keeps_new_files`].
+const KEEPS_NEW_FILES: Tag = Tag::required(3);
 
 /// A requested change to a shard.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -37,16 +39,12 @@ pub enum Input {
     },
     /// Delete an orphan that is no longer open. One with very many extents takes several entries.
     Reap {
-        /// The filesystem.
         fs: FsId,
         /// The orphan.
         ino: InodeId,
     },
     /// All chunks of these stripes, which `garbage` listed, have been erased.
-    Erased {
-        /// The stripes.
-        stripes: Vec<StripeId>,
-    },
+    Erased { stripes: Vec<StripeId> },
     /// Changes of the cluster group's state, decided by its core (shard 0 only).
     Cluster {
         /// Keys of [`crate::Shard::cluster_state`] with their new values; `None` deletes the key.
@@ -54,10 +52,7 @@ pub enum Input {
     },
     /// A session is about to hold leases here, so the next leader must wait for it to register before changing
     /// anything.
-    Join {
-        /// The session.
-        session: SessionId,
-    },
+    Join { session: SessionId },
     /// A placement group's slot was reassigned. From now on only the new drive's receipts count for it.
     Slot {
         /// The placement group.
@@ -82,9 +77,7 @@ pub enum Input {
     /// A fragmented file has been defragmented as far as possible. It is not reported again until its
     /// extent count doubles.
     Packed {
-        /// The filesystem.
         fs: FsId,
-        /// The file.
         ino: InodeId,
         /// The version that was defragmented. The input has no effect if the file has changed since.
         version: u64,
@@ -92,9 +85,7 @@ pub enum Input {
     /// Split a directory, or resume an interrupted split. Has no effect if the directory is already split or being
     /// split. The directory must not be delegated.
     Split {
-        /// The filesystem.
         fs: FsId,
-        /// The directory.
         dir: InodeId,
         /// The number of partitions, at most [`forebay_wire::meta::split::PARTS_MAX`].
         parts: u16,
@@ -102,14 +93,12 @@ pub enum Input {
     /// Mark silent or missing sessions as possibly losing file locks from now on. A later leader rejects all lock
     /// claims of a marked session.
     Displace {
-        /// The sessions.
         sessions: Vec<SessionId>,
         /// The number of this mark (displacement) in this shard, starting at 1.
         number: u64,
     },
     /// A session has learned which locks it lost: clear its mark. Has no effect if the mark has another number by now.
     Heard {
-        /// The session.
         session: SessionId,
         /// The number of the mark to clear.
         number: u64,
@@ -120,13 +109,9 @@ pub enum Input {
         id: u64,
     },
     /// Undoes [`Self::Join`] for a session that has long been silent, so that no later leader waits for it.
-    Leave {
-        /// The session.
-        session: SessionId,
-    },
+    Leave { session: SessionId },
     /// Like [`Self::Displace`], for the locks on some files only.
     DisplaceFrom {
-        /// The sessions.
         sessions: Vec<SessionId>,
         /// The number of this mark.
         number: u64,
@@ -142,7 +127,6 @@ pub enum Input {
 
 impl Input {
     /// The cluster level at which a leader proposes this input.
-    #[must_use]
     pub fn level(&self) -> Level {
         match self {
             Self::Mutate(mutation) => mutation.op.level(),
@@ -168,7 +152,6 @@ impl Input {
     }
 
     /// The transaction that this input carries replies for, if it is an `Answer`.
-    #[must_use]
     pub fn answered(&self) -> Option<TxnId> {
         if let Self::Answer { txn, .. } = self { Some(*txn) } else { None }
     }
@@ -193,18 +176,22 @@ pub struct Entry {
     /// For `AccessedAll`: the first read of a new file leaves its version and its leases alone.
     #[serde(skip)]
     pub quiet_accesses: bool,
+    /// For `Replay`, from level 5 on: a new file that cannot get its name is kept.
+    #[serde(skip)]
+    pub keeps_new_files: bool,
 }
 
 impl Entry {
     /// Encodes the entry for the log.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut extensions = Extensions::default();
         if let Some(threshold) = self.split_above {
             extensions.set(SPLIT_ABOVE, Bytes::copy_from_slice(&threshold.to_be_bytes()));
         }
-        if self.quiet_accesses {
-            extensions.set(QUIET_ACCESSES, Bytes::new());
+        for (tag, is_set) in [(QUIET_ACCESSES, self.quiet_accesses), (KEEPS_NEW_FILES, self.keeps_new_files)] {
+            if is_set {
+                extensions.set(tag, Bytes::new());
+            }
         }
         stored::encode(ENTRY_VERSION, self, &extensions)
     }
@@ -220,9 +207,10 @@ impl Entry {
         let threshold = extensions.take(SPLIT_ABOVE).map(|value| <[u8; 8]>::try_from(&value[..])).transpose();
         let threshold =
             threshold.map_err(|_| unreadable(FormatError::Corrupt("its split threshold is damaged".into())))?;
-        let quiet_accesses = extensions.take(QUIET_ACCESSES).is_some();
+        let [quiet_accesses, keeps_new_files] =
+            [QUIET_ACCESSES, KEEPS_NEW_FILES].map(|tag| extensions.take(tag).is_some());
         extensions.into_unknown().map_err(unreadable)?;
-        Ok(Self { split_above: threshold.map(u64::from_be_bytes), quiet_accesses, ..entry })
+        Ok(Self { split_above: threshold.map(u64::from_be_bytes), quiet_accesses, keeps_new_files, ..entry })
     }
 }
 
@@ -258,28 +246,14 @@ pub enum Effect {
     Reply {
         /// The mutation.
         id: OpId,
-        /// Its reply.
         reply: MetaReply,
     },
     /// An inode lost its last link: submit [`Input::Reap`] as soon as it is no longer open.
-    Orphaned {
-        /// The filesystem.
-        fs: FsId,
-        /// The inode.
-        ino: InodeId,
-    },
+    Orphaned { fs: FsId, ino: InodeId },
     /// The mutation created a file that its session has open for writing: record that with `OpenTable::opened`.
-    Opened {
-        /// The filesystem.
-        fs: FsId,
-        /// The session.
-        session: SessionId,
-        /// The file.
-        ino: InodeId,
-    },
+    Opened { fs: FsId, session: SessionId, ino: InodeId },
     /// An operation was refused because it would exceed a quota budget.
     Wanted {
-        /// The filesystem.
         fs: FsId,
         /// The owner whose budget is too small.
         owner: Owner,
@@ -288,17 +262,9 @@ pub enum Effect {
     },
     /// A directory is above the split threshold: revoke any delegation, then submit [`Input::Split`]. Repeated with
     /// every further name.
-    Crowded {
-        /// The filesystem.
-        fs: FsId,
-        /// The directory.
-        dir: InodeId,
-    },
+    Crowded { fs: FsId, dir: InodeId },
     /// A session has ended: close its open files with `OpenTable::end_session`.
-    SessionEnded {
-        /// The session.
-        session: SessionId,
-    },
+    SessionEnded { session: SessionId },
 }
 
 #[cfg(test)]

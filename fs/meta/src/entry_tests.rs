@@ -19,6 +19,7 @@ fn entry() -> Entry {
         input: Input::Mutate(Box::new(mutation)),
         split_above: None,
         quiet_accesses: false,
+        keeps_new_files: false,
     }
 }
 
@@ -51,8 +52,11 @@ fn unknown_extension_is_refused_only_if_required() {
 }
 
 #[test]
-fn quiet_accesses_are_an_empty_required_extension() {
-    let quiet = Entry { quiet_accesses: true, ..entry() };
-    assert_eq!(quiet.encode(), [entry().encode(), vec![5, 0]].concat());
-    assert_eq!(Entry::decode(&quiet.encode()), Ok(quiet));
+fn flags_are_empty_required_extensions() {
+    for (flagged, tag) in
+        [(Entry { quiet_accesses: true, ..entry() }, 5), (Entry { keeps_new_files: true, ..entry() }, 7)]
+    {
+        assert_eq!(flagged.encode(), [entry().encode(), vec![tag, 0]].concat());
+        assert_eq!(Entry::decode(&flagged.encode()), Ok(flagged));
+    }
 }

@@ -169,7 +169,6 @@ pub struct GivenGroups(Vec<(Change, Option<u32>)>);
 
 impl GivenGroups {
     /// Reads them from the shard.
-    #[must_use]
     pub fn before<K: Kv>(shard: &Shard<K>, input: &Input) -> Self {
         let Input::Mutate(mutation) = input else { return Self(Vec::new()) };
         let mut groups = Vec::new();
@@ -200,7 +199,6 @@ pub struct ChangeHistory {
 
 impl ChangeHistory {
     /// An empty history, for a replica that has applied unknown entries until now.
-    #[must_use]
     pub fn new(now_ms: i64) -> Self {
         Self { changes: VecDeque::new(), complete_after_ms: now_ms, earlier: BTreeMap::new() }
     }
@@ -347,7 +345,7 @@ fn overlap(replayed: &mut ReplayedOp, others: &Others, room: &mut usize) -> Over
             let parts = extents.iter().flat_map(|it| outside(it, changed(*ino, it.range).collect()));
             *extents = parts.take(most + 1).collect();
             if extents.len() > most {
-                // The entry could not be replicated. An empty extent is refused as invalid, and a flush then sends less.
+                // The entry could not be replicated. An empty extent is refused as invalid, and the client then sends less.
                 *extents = vec![Extent { range: ByteRange::default(), location: Location::Hole }];
             }
             *room -= extents.len().saturating_sub(before);
@@ -359,7 +357,7 @@ fn overlap(replayed: &mut ReplayedOp, others: &Others, room: &mut usize) -> Over
 }
 
 /// The parts of an extent outside these ranges.
-fn outside(extent: &Extent, mut ranges: Vec<ByteRange>) -> Vec<Extent> {
+pub fn outside(extent: &Extent, mut ranges: Vec<ByteRange>) -> Vec<Extent> {
     ranges.sort_unstable();
     let (mut parts, mut at) = (Vec::new(), extent.range.offset);
     for range in ranges {

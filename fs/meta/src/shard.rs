@@ -26,7 +26,6 @@ use crate::{ops, session, txn};
 /// The settings of a shard that are not part of its replicated state.
 #[derive(Clone, Debug)]
 pub struct ShardConfig {
-    /// The shard's id.
     pub shard: ShardId,
     /// The number of shards in the cluster; never changes.
     pub shard_count: u16,
@@ -68,13 +67,11 @@ impl<K: Kv> Shard<K> {
     }
 
     /// This shard's id.
-    #[must_use]
     pub fn id(&self) -> ShardId {
         self.config.shard
     }
 
     /// The last entry applied.
-    #[must_use]
     pub fn applied(&self) -> LogPosition {
         self.applied
     }
@@ -85,7 +82,6 @@ impl<K: Kv> Shard<K> {
     }
 
     /// The initial writes for a new replica whose group starts at `at` with these members.
-    #[must_use]
     pub fn first_batch(shard: ShardId, at: LogPosition, members: Vec<u8>) -> Batch {
         let keys = Keys(StatePrefix::FIRST, shard);
         let mut batch = Batch::default();
@@ -109,7 +105,6 @@ impl<K: Kv> Shard<K> {
     }
 
     /// Prefixes the keys of the cluster group's state as in the store, for the first batch of a new cluster.
-    #[must_use]
     pub fn first_cluster_state(batch: Batch) -> Batch {
         let keys = Keys(StatePrefix::FIRST, ShardId(0));
         Batch { writes: batch.writes.into_iter().map(|(key, value)| (keys.cluster(&key), value)).collect() }
@@ -139,6 +134,7 @@ impl<K: Kv> Shard<K> {
             input: Input::Erased { stripes: Vec::new() },
             split_above: None,
             quiet_accesses: false,
+            keeps_new_files: false,
         };
         match &mut input {
             Input::Mutate(mutation) => self.prepare_mutation(mutation, placement, opens, &mut entry)?,
@@ -190,6 +186,7 @@ impl<K: Kv> Shard<K> {
                 return ops.iter_mut().try_for_each(|it| self.prepare_logged(fs, it, opens, entry));
             }
             MutateOp::Replay(replay) => {
+                entry.keeps_new_files = true;
                 return replay.ops.iter_mut().try_for_each(|it| self.prepare_logged(fs, &mut it.logged, opens, entry));
             }
             MutateOp::AllocateStripes { count, class } | MutateOp::AllocateTaggedStripes { count, class } => {
@@ -282,6 +279,7 @@ impl<K: Kv> Shard<K> {
         tx.closed = entry.closed.iter().copied().collect();
         tx.held = entry.held;
         tx.quietly_accessed = entry.quiet_accesses.then(Default::default);
+        tx.keeps_new_files = entry.keeps_new_files;
         let reply = run(&mut tx, entry)?;
         let effects = std::mem::take(&mut tx.effects);
         let (mut changed, author, operation) = (tx.changed(), tx.author, tx.operation);
@@ -300,7 +298,6 @@ impl<K: Kv> Shard<K> {
     /// transaction's work is then durable and any leader reaches the same result, so its
     /// [`Effect::Reply`](crate::Effect::Reply) may be sent early. The other effects must wait. Call this after an
     /// [`Input::Answer`] is proposed and after one is applied.
-    #[must_use]
     pub fn early_reply(&self, entry: &Entry) -> Option<Applied> {
         let Input::Answer { txn, step, .. } = entry.input else { return None };
         // Ignore store errors here; they surface when the entry is applied.
@@ -503,7 +500,6 @@ pub struct Export<K> {
 
 impl<K: Kv> Export<K> {
     /// The shard's id.
-    #[must_use]
     pub fn shard(&self) -> ShardId {
         self.keys.1
     }

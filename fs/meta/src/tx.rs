@@ -93,6 +93,8 @@ pub(crate) struct Tx<'a> {
     pub quietly_accessed: Option<BTreeSet<InodeId>>,
     /// Whether this replays a client's operation log, so that the application has already seen the operation succeed.
     pub logged: bool,
+    /// See [`crate::Entry::keeps_new_files`].
+    pub keeps_new_files: bool,
     /// Whether these rows are a client's copy, which has no stripes, usage or transactions.
     pub is_copy: bool,
     /// Files of other shards that lost a name here and whose shards have not been notified yet.
@@ -146,6 +148,7 @@ impl<'a> Tx<'a> {
             held: false,
             quietly_accessed: None,
             logged: false,
+            keeps_new_files: false,
             is_copy: false,
             let_go: Vec::new(),
             author: None,

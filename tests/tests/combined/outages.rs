@@ -171,9 +171,13 @@ fn files_survive_when_both_nodes_have_used_a_name() {
 (A / "d").mkdir(), (A / "d/result").write_text("result"), os.close(create(A / "d/result"))
 (A / "d/out").mkdir(), (A / "d/out/copy").write_text("result"), (A / "d/result").unlink()
 for name in "taken", "free": (A / "d/tmp").write_text(name), (A / "d/tmp").rename(A / "d" / name)
-with paused(): (B / "d/out").mkdir(exist_ok=True), (B / "d/taken").touch()
+subprocess.run("echo one >>log", shell=True, cwd=A / "d", check=True)
+with paused():
+    (B / "d/out").mkdir(exist_ok=True), (B / "d/taken").touch()
+    subprocess.run("echo two >>log", shell=True, cwd=B / "d", check=True)
 synced = subprocess.run(["forebay", "local", "sync"]).returncode == 0
 assert (B / "d/free").read_text() == "free" and "taken" in [path.read_text() for path in B.glob("d/taken*")]
+assert sorted(line for path in B.glob("d/log*") for line in path.read_text().split()) == ["one", "two"]
 [copy] = B.glob("d/out*/copy")
 assert copy.read_text() == "result" and synced == (copy.parent.name == "out"), copy
 "#,

@@ -20,6 +20,10 @@ const LOST_AND_FOUND: &str = "lost+found";
 /// Maximum number of directory entries searched for an inode's name.
 const SEARCHED_MAX: usize = 1 << 17;
 
+pub(crate) async fn lost_and_found(fs: &Filesystem) -> Result<InodeId, ClientError> {
+    Ok(fs.make_dir(&Cred::ROOT, fs.root(), LOST_AND_FOUND.as_bytes(), 0o700).await?.ino)
+}
+
 /// The calls that check a filesystem and scan its metadata. Obtained from [`Filesystem::checker`].
 #[derive(Clone, Copy)]
 pub struct Checker<'a> {
@@ -28,7 +32,6 @@ pub struct Checker<'a> {
 
 impl Filesystem {
     /// Returns a handle that checks and repairs the metadata.
-    #[must_use]
     pub fn checker(&self) -> Checker<'_> {
         Checker { fs: self }
     }
@@ -89,16 +92,14 @@ impl Checker<'_> {
                 tokio::time::sleep(PAUSE).await;
                 Answer::Done
             }
-            FsckRequest::LostAndFound => {
-                match self.fs.make_dir(&Cred::ROOT, self.fs.root(), LOST_AND_FOUND.as_bytes(), 0o700).await {
-                    Ok(attr) => Answer::Directory(attr.ino),
-                    Err(ClientError::Posix(errno)) => {
-                        tracing::warn!(%errno, "/{LOST_AND_FOUND} is missing and cannot be created");
-                        Answer::Done
-                    }
-                    Err(error) => return Err(error),
+            FsckRequest::LostAndFound => match lost_and_found(self.fs).await {
+                Ok(dir) => Answer::Directory(dir),
+                Err(ClientError::Posix(errno)) => {
+                    tracing::warn!(%errno, "/{LOST_AND_FOUND} is missing and cannot be created");
+                    Answer::Done
                 }
-            }
+                Err(error) => return Err(error),
+            },
             FsckRequest::Read(shard, question) => {
                 match self.fs.shards.read(*shard, &Cred::ROOT, ReadOp::Fsck(question.clone())).await {
                     Ok(MetaReply::Fsck(reply)) => Answer::Reply(reply),

@@ -172,6 +172,7 @@ impl Shards {
 impl Filesystem {
     /// Opens a file: checks permission, and keeps the inode from being deleted while it is open.
     pub async fn open(&self, cred: &Cred, ino: InodeId, read: bool, write: bool) -> Result<(), ClientError> {
+        crate::replay::displaced::finish(self).await?;
         let is_silent = read && write && self.may_open_silently(cred, ino);
         self.open_as(cred, ino, read, write && !is_silent).await?;
         if read && write {
@@ -180,7 +181,7 @@ impl Filesystem {
         Ok(())
     }
 
-    async fn open_as(&self, cred: &Cred, ino: InodeId, read: bool, write: bool) -> Result<(), ClientError> {
+    pub(crate) async fn open_as(&self, cred: &Cred, ino: InodeId, read: bool, write: bool) -> Result<(), ClientError> {
         let opens = &self.shards.opens;
         let is_closed = || {
             let opens = opens.lock();

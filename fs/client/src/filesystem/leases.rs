@@ -16,7 +16,6 @@ impl Filesystem {
     }
 
     /// How long the caller may cache these attributes. Zero unless they match the client's cached version.
-    #[must_use]
     pub fn attr_ttl(&self, attr: &Attr) -> Duration {
         let leases = &self.shards.leases;
         if self.shards.leases.cached_merged_attr(attr.ino).is_none_or(|cached_attr| cached_attr.version != attr.version)
@@ -30,7 +29,6 @@ impl Filesystem {
     }
 
     /// How long the caller may cache that a name refers to `target`. Zero unless the client caches the same.
-    #[must_use]
     pub fn entry_ttl(&self, dir: InodeId, name: &[u8], target: Target) -> Duration {
         let leases = &self.shards.leases;
         let dir = leases.parts.place(dir, name);
@@ -40,39 +38,33 @@ impl Filesystem {
     }
 
     /// Whether this client holds a lease on an inode, and so is notified before others change it.
-    #[must_use]
     pub fn has_lease(&self, ino: InodeId) -> bool {
         self.shards.leases.mode(ino).is_some()
     }
 
     /// Whether this client holds the exclusive lease, so that no other node reads or changes the inode without revoking
     /// it.
-    #[must_use]
     pub fn writes_behind(&self, ino: InodeId) -> bool {
         self.shards.leases.mode(ino) == Some(LeaseMode::Exclusive)
     }
 
     /// Whether a file is in a delegated directory and held exclusively by this client.
-    #[must_use]
     pub fn is_delegated_file(&self, ino: InodeId) -> bool {
         self.shards.leases.delegations.has_file(ino)
     }
 
     /// Whether a file has unreported writes or reads that will change its attributes on the shard.
-    #[must_use]
     pub fn has_unreported_changes(&self, ino: InodeId) -> bool {
         self.files.find(ino).is_some_and(|file| !file.lock().is_reported())
     }
 
     /// An inode's cached attributes as its shard has them, if they are valid.
-    #[must_use]
     pub fn cached_attr(&self, ino: InodeId) -> Option<Attr> {
         self.shards.cached_attr(ino)
     }
 
     /// How long the caller may cache a delegated entry: one that only this client changes, and whose inode others
     /// cannot change without a revocation. `None` for any other entry, or if it does not refer to `target`.
-    #[must_use]
     pub fn delegated_entry_ttl(&self, dir: InodeId, name: &[u8], target: Option<InodeId>) -> Option<Duration> {
         self.keeper.delegated_entry_ttl(dir, name, target)
     }
@@ -84,7 +76,6 @@ impl Filesystem {
     }
 
     /// Number of leased inodes.
-    #[must_use]
     pub fn leases(&self) -> usize {
         self.shards.leases.lock().len()
     }
@@ -102,9 +93,13 @@ impl Filesystem {
 
     /// Sends all operations logged in delegated directories before this call. Reports any lost operations, once.
     pub async fn sync_names(&self) -> Result<(), ClientError> {
-        let sent = self.shards.log().send().await;
+        let sent = match self.shards.log().send().await {
+            Ok(()) => crate::replay::displaced::finish(self).await,
+            failed => failed,
+        };
+        let lost = self.shards.leases.delegations.take_lost().or(self.shards.leases.contacts.displaced.take_error());
         // A listener knows whose operations they were.
-        self.shards.leases.delegations.take_lost().filter(|_| !self.files.losses.has_listener()).map_or(sent, Err)
+        lost.filter(|_| !self.files.losses.has_listener()).map_or(sent, Err)
     }
 
     /// Places the next 256 subdirectories that this client makes in `dir` by hash, so that their trees use many shards.
@@ -113,14 +108,13 @@ impl Filesystem {
     }
 
     /// Memory used by the copies of delegated directories and the files created in them, in bytes.
-    #[must_use]
     pub fn mirror_bytes(&self) -> usize {
         self.shards.leases.delegations.look(forebay_cache::DelegationCache::bytes)
     }
 
     /// Number of local operations that no shard has acknowledged yet.
-    #[must_use]
     pub fn operations_not_sent(&self) -> u64 {
-        self.shards.leases.delegations.look(forebay_cache::DelegationCache::pending)
+        let leases = &self.shards.leases;
+        leases.delegations.look(forebay_cache::DelegationCache::pending) + leases.contacts.displaced.count()
     }
 }

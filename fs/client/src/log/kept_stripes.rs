@@ -136,7 +136,7 @@ impl<'a> OperationLog<'a> {
     }
 
     /// Writes a kept stripe to the drives that hold its slots now.
-    pub(super) async fn rewrite(self, stripe: StripeId) -> Result<(), ClientError> {
+    pub(crate) async fn rewrite(self, stripe: StripeId) -> Result<(), ClientError> {
         let take = |kept: &mut KeptStripe| (kept.data.clone(), kept.drives.clone(), kept.attempts.take());
         let Some((data, drives, attempts)) = self.kept().get_mut(&stripe).map(take) else { return Ok(()) };
         tracing::info!(%stripe, "writing a stripe again, because its shard finds too few of its chunks");

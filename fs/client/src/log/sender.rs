@@ -93,7 +93,7 @@ impl<'a> OperationLog<'a> {
             }
             answer => answer?,
         };
-        if self.shards.settle_replay(shard, batch.number, &answer.reply) {
+        if self.shards.settle_replay(shard, batch.number, &answer.reply).boxed().await? {
             return Ok(());
         }
         self.shards.leases.lock().retain_learned(&mut answer);

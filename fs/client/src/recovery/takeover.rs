@@ -6,15 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_net::call_lease;
-use forebay_types::{Cred, InodeId, ShardId};
+use forebay_types::{InodeId, ShardId};
 use forebay_wire::cluster::ClusterError;
 use forebay_wire::lease::{LeaseReply, LeaseRequest, LeaseStatus, Registration};
-use forebay_wire::meta::{MetaError, MetaReply, MutateOp};
 use futures::future::{join_all, try_join_all};
 use tokio::time::sleep;
 
 use super::Recovery;
-use crate::session::{SequenceGuard, export_rule};
+use crate::session::export_rule;
 use crate::{ClientError, SavedSession, Suspension};
 
 /// The interval between renewals and their timeout, and the pause after one that has failed.
@@ -54,7 +53,7 @@ impl Recovery {
     /// that it has created. No other request that was in flight has run, or ever will.
     pub async fn completed_requests(&self) -> Result<BTreeMap<u64, Option<InodeId>>, ClientError> {
         let asked = self.sent.iter().map(|(request, shard, number)| async move {
-            Ok::<_, ClientError>(self.outcome(*shard, number).await?.map(|created| (*request, created)))
+            Ok::<_, ClientError>(self.fs.shards.outcome(*shard, number).await?.map(|created| (*request, created)))
         });
         let mut all = BTreeMap::new();
         for (request, created) in try_join_all(asked).await?.into_iter().flatten().chain(self.completed.clone()) {
@@ -62,19 +61,6 @@ impl Recovery {
             *known = known.or(created);
         }
         Ok(all)
-    }
-
-    /// Sends a mutation without effect under an earlier one's id. If that one has run, the shard repeats its reply.
-    async fn outcome(&self, shard: ShardId, number: &SequenceGuard) -> Result<Option<Option<InodeId>>, ClientError> {
-        let call = self.fs.shards.mutation(number.id, &Cred::ROOT, MutateOp::ReserveInodes { count: 0 });
-        Ok(match self.fs.shards.call(shard, call).await.map(|answer| answer.reply) {
-            Ok(MetaReply::Inodes { .. } | MetaReply::Error(MetaError::Posix(_))) => None,
-            Ok(MetaReply::Logged { failed, .. }) if !failed.is_empty() => None,
-            Ok(MetaReply::Entry { ino, created, .. }) => Some(created.then_some(ino)),
-            Ok(_) => Some(None),
-            Err(ClientError::Split { .. } | ClientError::NotDurable { .. }) => None,
-            Err(error) => return Err(error),
-        })
     }
 
     /// After [`Self::completed_requests`], saves the session as [`Suspension::save`] does. Keep the suspension until the next

@@ -1,6 +1,7 @@
 //! Validation of file names, including `.` and `..`.
 
-use forebay_types::{Errno, limits};
+use bytes::Bytes;
+use forebay_types::{Errno, InodeId, limits};
 
 /// The kind of a path component.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,7 +32,12 @@ pub(crate) fn check_new(name: &[u8]) -> Result<(), Errno> {
 }
 
 /// Whether a directory can have an entry with this name.
-#[must_use]
 pub fn is_entry_name(name: &[u8]) -> bool {
     check_new(name).is_ok()
+}
+
+/// `NAME.conflict-INODE`, which a replayed inode gets if another node has taken its name.
+pub fn conflict_name(name: &[u8], ino: InodeId) -> Bytes {
+    let suffix = format!(".conflict-{}", ino.0);
+    [&name[..name.len().min(limits::NAME_MAX - suffix.len())], suffix.as_bytes()].concat().into()
 }

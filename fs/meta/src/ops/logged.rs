@@ -109,17 +109,20 @@ fn prefetch_removed(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<(
     Ok(())
 }
 
+/// The number that a client has chosen for a new inode must be reserved and still unused.
+pub(super) fn need_unused(tx: &Tx<'_>, m: &Mutation, ino: InodeId) -> Result<(), Fault> {
+    tx.local(ino)?;
+    if ino.counter() >= tx.counters()?.inode || tx.inode(m.fs, ino)?.is_some() {
+        return Err(Errno::Stale.into());
+    }
+    Ok(())
+}
+
 pub(super) fn one(tx: &mut Tx<'_>, m: &Mutation, logged: &LoggedOp) -> Result<(), Fault> {
     if !is_loggable(&logged.op) {
         return Err(Errno::Invalid.into());
     }
-    if let Some(ino) = logged.ino {
-        // The number must be reserved and still unused.
-        tx.local(ino)?;
-        if ino.counter() >= tx.counters()?.inode || tx.inode(m.fs, ino)?.is_some() {
-            return Err(Errno::Stale.into());
-        }
-    }
+    logged.ino.map_or(Ok(()), |ino| need_unused(tx, m, ino))?;
     (tx.given, tx.logged) = (logged.ino, true);
     let LoggedOp { cred, op, .. } = logged.clone();
     let m = Mutation { fs: m.fs, id: m.id, acknowledged_below: m.acknowledged_below, cred, op };

@@ -3,12 +3,14 @@
 //! The rows show whether another session has changed a name. The leader has found the changed bytes and attributes in
 //! its [history](crate::history).
 
-use forebay_types::{Errno, InodeId, limits};
-use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Named, Overlap, ReplayedOp};
+use forebay_types::{Errno, FileKind, InodeId, limits};
+use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Named, NewNode, Overlap, ReplayedOp};
 
 use crate::error::Fault;
-use crate::namespace::dir;
-use crate::ops::logged;
+use crate::namespace::access::{self, Inherited};
+use crate::namespace::dir::{self, NewInode};
+use crate::namespace::name::conflict_name;
+use crate::ops::{logged, tmpfile};
 use crate::quota;
 use crate::tx::Tx;
 use crate::txn::let_go;
@@ -16,7 +18,8 @@ use crate::txn::let_go;
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[ReplayedOp]) -> Result<MetaReply, Fault> {
     let mut failed = Vec::new();
     for (place, replayed) in (0..).zip(ops) {
-        let before = tx.savepoint();
+        let followed = follow_aside(tx, m, replayed)?;
+        let (before, replayed) = (tx.savepoint(), followed.as_ref().unwrap_or(replayed));
         match one(tx, m, replayed) {
             Ok(()) => failed.extend((replayed.overlap == Overlap::Partial).then(|| (place, Errno::Stale.into()))),
             // A transaction holds a name only briefly, so the client sends the whole batch again.
@@ -26,8 +29,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[ReplayedOp]) -> Result
                 if logged::needs_rewrite(tx, ops.last().map(|last| &last.logged), &error)? {
                     return Err(error.into());
                 }
-                failed.push((place, error));
-                keep_aside(tx, m, replayed)?;
+                failed.push((place, keep(tx, m, replayed, &error)?.map_or(error, MetaError::from)));
             }
         }
     }
@@ -35,26 +37,76 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[ReplayedOp]) -> Result
     Ok(MetaReply::Logged { failed, over: quota::over_by_growth(tx, m.fs)? })
 }
 
-/// Gives a new directory or a renamed inode whose name is taken the name `NAME.conflict-INODE`. Its contents are in no
-/// conflict, and may be the only copy. Later operations also rely on its old name being free.
-fn keep_aside(tx: &mut Tx<'_>, m: &Mutation, refused: &ReplayedOp) -> Result<(), Fault> {
+/// Gives a new or renamed inode whose name is taken its [`conflict_name`]. Its contents are in no conflict, and may be the
+/// only copy. Later operations also rely on its old name being free.
+///
+/// For a new file it returns what the client is told: `Exists` if it has that name, and `NoEntry` if it has none.
+fn keep(tx: &mut Tx<'_>, m: &Mutation, refused: &ReplayedOp, error: &MetaError) -> Result<Option<Errno>, Fault> {
+    let Some(ino) = refused.logged.ino.or(refused.named.moved) else { return Ok(None) };
     let mut aside = ReplayedOp::new(refused.logged.clone(), Named { victim: None, ..refused.named });
-    let ino = refused.logged.ino.or(refused.named.moved);
-    let (MutateOp::Mkdir { name, .. } | MutateOp::Rename { new_name: name, .. }, Some(ino)) =
-        (&mut aside.logged.op, ino)
-    else {
-        return Ok(());
-    };
-    let suffix = format!(".conflict-{}", ino.0);
-    *name = [&name[..name.len().min(limits::NAME_MAX - suffix.len())], suffix.as_bytes()].concat().into();
+    match &mut aside.logged.op {
+        MutateOp::Mkdir { name, .. } | MutateOp::Rename { new_name: name, .. } => {
+            *name = conflict_name(name, ino);
+            attempt(tx, |tx| one(tx, m, &aside)).map(|_| None)
+        }
+        // A create that says it moves something was made under a lost lock.
+        MutateOp::Create { name, .. } if tx.keeps_new_files && refused.named.moved.is_none() => {
+            *name = conflict_name(name, ino);
+            // In a split directory its own name may be free, on another shard.
+            if !matches!(error, MetaError::Split { .. }) && attempt(tx, |tx| one(tx, m, &aside))? {
+                return Ok(Some(Errno::Exists));
+            }
+            Ok(attempt(tx, |tx| create_unnamed(tx, m, &refused.logged, ino))?.then_some(Errno::NoEntry))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Returns false, and changes nothing, if `work` is refused.
+fn attempt(tx: &mut Tx<'_>, work: impl FnOnce(&mut Tx<'_>) -> Result<(), Fault>) -> Result<bool, Fault> {
     let before = tx.savepoint();
-    match one(tx, m, &aside) {
+    match work(tx) {
         Err(Fault::Refused(error)) if error != MetaError::Busy => {
             tx.rollback(before);
-            Ok(())
+            Ok(false)
         }
-        kept => kept,
+        done => done.map(|()| true),
     }
+}
+
+/// Creates a file whose directory has been removed, frozen or split as `O_TMPFILE` would. Its client then links it.
+fn create_unnamed(tx: &mut Tx<'_>, m: &Mutation, logged: &LoggedOp, ino: InodeId) -> Result<(), Fault> {
+    let MutateOp::Create { parent, node: NewNode::File, mode, .. } = logged.op else {
+        return Err(Errno::Invalid.into());
+    };
+    logged::need_unused(tx, m, ino)?;
+    let (cred, kind) = (&logged.cred, FileKind::Regular);
+    let dir = tx.inode(m.fs, parent)?.filter(|dir| dir.is_dir() && dir.attr.nlink > 0 && !dir.frozen);
+    // Its mode was chosen for the users who could enter its directory.
+    let private = Inherited { gid: cred.gid, mode: mode.mode & 0o700, acl: None, default_acl: None };
+    let (parent, class, quota_dir, inherited) = match dir {
+        Some(dir) => (dir.home(), dir.class, dir.quota_dir, access::inherit(&dir, cred, mode, kind)),
+        None => (InodeId::ROOT, Default::default(), None, private),
+    };
+    tmpfile::insert(tx, m, NewInode { ino, kind, parent, uid: cred.uid, class, quota_dir, inherited }, true).map(drop)
+}
+
+/// A rename or removal of an inode that was [kept](keep) beside its name, changed to find it there.
+fn follow_aside(tx: &Tx<'_>, m: &Mutation, replayed: &ReplayedOp) -> Result<Option<ReplayedOp>, Fault> {
+    if !tx.keeps_new_files || replayed.named == Named::default() {
+        return Ok(None);
+    }
+    let (mut followed, named) = (replayed.clone(), replayed.named);
+    let (parent, name, ino) = match (&mut followed.logged.op, named.moved, named.victim) {
+        (MutateOp::Rename { parent, name, .. }, Some(ino), _)
+        | (MutateOp::Unlink { parent, name } | MutateOp::Rmdir { parent, name, .. }, _, Some(ino)) => {
+            (*parent, name, ino)
+        }
+        _ => return Ok(None),
+    };
+    *name = conflict_name(name, ino);
+    let is_aside = dir::find_held(tx, m.fs, parent, name)?.is_some_and(|found| found.ino == ino);
+    Ok(is_aside.then_some(followed))
 }
 
 fn one(tx: &mut Tx<'_>, m: &Mutation, ReplayedOp { logged, named, overlap }: &ReplayedOp) -> Result<(), Fault> {

@@ -22,7 +22,12 @@ pub(super) fn apply(
     let inherited = access::inherit(&dir, &m.cred, mode, kind);
     let ino = dir::next_ino(tx)?;
     let (uid, class, quota_dir) = (m.cred.uid, dir.class, dir.quota_dir);
-    let mut inode = dir::born(tx, NewInode { ino, kind, parent: dir.home(), uid, class, quota_dir, inherited });
+    insert(tx, m, NewInode { ino, kind, parent: dir.home(), uid, class, quota_dir, inherited }, linkable)
+}
+
+pub(super) fn insert(tx: &mut Tx<'_>, m: &Mutation, birth: NewInode, linkable: bool) -> Result<MetaReply, Fault> {
+    let (ino, kind) = (birth.ino, birth.kind);
+    let mut inode = dir::born(tx, birth);
     inode.attr.nlink = 0;
     inode.linkable = linkable;
     dir::insert_inode(tx, m.fs, &mut inode)?;

@@ -185,13 +185,16 @@ impl Driver {
     }
 
     fn input(&mut self, shard: ShardId, term: Option<u64>, input: Input, waiter: Waiter) {
-        if input.level() > self.client.level() {
+        let level = self.client.level();
+        if input.level() > level {
             // The host has not learned the level yet: see `host::gate`.
             return answer(waiter, MetaReply::Error(MetaError::Busy));
         }
         let epoch = self.map.epoch();
         match self.replicas.get_mut(&shard) {
-            Some(replica) if replica.leads() => replica.propose(&self.clock, &self.placement, term, input, waiter),
+            Some(replica) if replica.leads() => {
+                replica.propose(&self.clock, (&self.placement, level), term, input, waiter)
+            }
             Some(replica) => answer(waiter, replica.not_served(epoch)),
             None => answer(waiter, MetaReply::Error(MetaError::NotServed { shard, epoch, leader: None })),
         }

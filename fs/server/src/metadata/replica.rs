@@ -12,6 +12,7 @@ use forebay_meta::{
 };
 use forebay_types::{HostId, LogPosition, OpId, ShardId};
 use forebay_wire::cluster::ReplicaStatus;
+use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, TxnId};
 use forebay_wire::raft::Members;
 use tokio::sync::oneshot;
@@ -219,7 +220,7 @@ impl Replica {
     pub fn propose(
         &mut self,
         clock: &Clock,
-        placement: &MapPlacement,
+        (placement, level): (&MapPlacement, Level),
         term: Option<u64>,
         mut input: Input,
         waiter: Waiter,
@@ -248,6 +249,7 @@ impl Replica {
                 Entry {
                     split_above: entry.split_above.map(|names| names / CONTENDED_SPLIT_DIVISOR),
                     quiet_accesses,
+                    keeps_new_files: entry.keeps_new_files && level >= Level::FIVE,
                     ..entry
                 }
             }

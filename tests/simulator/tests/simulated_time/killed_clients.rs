@@ -299,22 +299,141 @@ fn a_refused_commit_is_stored_in_pieces() {
     crate::simulate(async || {
         let world = Testbed::start(ONE_SHARD).await;
         let other = world.mount("other").await;
-        let dir = directory(&other, b"dir").await;
-        let ino = make(&other, dir, "table", "....".into()).await;
-        let mut wanted = Vec::from(pattern(100_000, 1));
+        for (name, is_logged) in [("dirty", false), ("logged", true)] {
+            let dir = directory(&other, name.as_bytes()).await;
+            let client = Client::start(&world, async move |fs, _| {
+                let ino = make(fs, dir, "table", "....".into()).await;
+                fs.sync_names().await.unwrap();
+                for (at, data) in [(0, pattern(100_000, 1)), (6, "late".into())] {
+                    fs.open(ROOT, ino, true, true).await.unwrap();
+                    fs.write(ino, at, data).await.unwrap();
+                    if is_logged {
+                        fs.release(ino).await.unwrap();
+                        until_logged(fs).await;
+                    }
+                }
+            });
+            let client = client.kill_after(1, Duration::ZERO).await;
+            let mut wanted = Vec::from(pattern(100_000, 1));
+            wanted[6..10].copy_from_slice(b"late");
+            let ino = other.lookup(ROOT, dir, b"table").await.unwrap().ino;
+            other.open(ROOT, ino, true, true).await.unwrap();
+            for at in (5..wanted.len()).step_by(10) {
+                wanted[at] = !wanted[at];
+                other.write(ino, at as u64, vec![wanted[at]].into()).await.unwrap();
+            }
+            other.fsync(ino).await.unwrap();
+            client.recover(&world).await;
+            assert!(read(&other, dir, "table").await == wanted, "{name}");
+        }
+    });
+}
+
+/// Waits until the data of all closed files is in the operation log.
+async fn until_logged(fs: &Filesystem) {
+    while fs.dirty_bytes() > 0 {
+        // Nothing announces the end of a write-back after close.
+        sleep(Duration::from_millis(1)).await;
+    }
+    assert!(fs.operations_not_sent() > 0);
+}
+
+/// Creates a file as the shell's `>` or `>>` does.
+async fn redirect(fs: &Filesystem, cred: &Cred, (dir, name, mode): (InodeId, &str, u16), how: &str, data: &str) {
+    let ino = fs.create_open(cred, dir, name.as_bytes(), mode.into(), false).await.unwrap().attr.ino;
+    let data = Vec::from(data).into();
+    if how == ">>" { fs.append(ino, data).await.map(drop) } else { fs.write(ino, 0, data).await }.unwrap();
+    fs.release(ino).await.unwrap();
+}
+
+/// The files of a directory, without the numbers in their names.
+async fn texts_in(fs: &Filesystem, dir: InodeId) -> Vec<String> {
+    let text = |(name, data): (String, Vec<u8>)| {
+        format!("{} {}", name.trim_end_matches(char::is_numeric), String::from_utf8_lossy(&data))
+    };
+    files_in(fs, dir).await.into_iter().map(text).collect()
+}
+
+#[test]
+fn new_files_keep_their_data_if_another_node_takes_their_names_or_directories() {
+    const USER: &Cred = &Cred { uid: 7, gid: 7, groups: Vec::new() };
+    crate::simulate(async || {
+        let world = Testbed::start(Plan { shards: 4, split_above: 32, ..Plan::THREE }).await;
+        let other = world.mount("other").await;
+        let (shared, removed) = (directory(&other, b"shared").await, directory(&other, b"removed").await);
+        let split = directory(&other, b"split").await;
         let client = Client::start(&world, async move |fs, _| {
-            fs.open(ROOT, ino, true, true).await.unwrap();
-            fs.write(ino, 0, pattern(100_000, 1)).await.unwrap();
+            for dir in [shared, removed, split] {
+                redirect(fs, USER, (dir, "first", 0o644), ">>", "delegated").await;
+                fs.unlink(USER, dir, b"first").await.unwrap();
+            }
+            fs.sync_names().await.unwrap();
+            for (name, how) in [("log", ">>"), ("denied", ">>"), ("plain", ">"), ("tmp", ">"), ("scratch", ">")] {
+                redirect(fs, USER, (shared, name, 0o644), how, "a").await;
+            }
+            fs.rename(USER, (shared, b"tmp"), (shared, b"result"), RenameHow::Replace).await.unwrap();
+            fs.unlink(USER, shared, b"scratch").await.unwrap();
+            redirect(fs, USER, (removed, "only", 0o644), ">", "copy").await;
+            for n in 0..8 {
+                redirect(fs, USER, (split, &format!("a{n}"), 0o644), ">", "a").await;
+            }
+            // This one is still dirty at the kill.
+            redirect(fs, USER, (shared, "wide", 0o644), ">>", &"a".repeat(4000)).await;
         });
         let client = client.kill_after(1, Duration::ZERO).await;
-        other.open(ROOT, ino, true, true).await.unwrap();
-        for at in (5..wanted.len()).step_by(10) {
-            wanted[at] = !wanted[at];
-            other.write(ino, at as u64, vec![wanted[at]].into()).await.unwrap();
+        for name in ["log", "denied", "plain", "tmp", "scratch", "wide"] {
+            redirect(&other, ROOT, (shared, name, if name == "denied" { 0o644 } else { 0o666 }), ">>", "b").await;
         }
-        other.fsync(ino).await.unwrap();
-        client.recover(&world).await;
-        assert!(read(&other, dir, "table").await == wanted);
+        other.rmdir(ROOT, other.root(), b"removed").await.unwrap();
+        for n in 0..40 {
+            make(&other, split, &format!("b{n}"), "b".into()).await;
+        }
+        until("the directory is split", TIMEOUT, async || other.is_spread(split).await.unwrap()).await;
+
+        let losses = client.recover(&world).await;
+        let wide = format!("wide b{}", "a".repeat(4000));
+        let kept = ["denied b", "denied.conflict- a", "log ba", "plain b", "plain.conflict- a", "result a"];
+        assert_eq!(texts_in(&other, shared).await, [&kept[..], &["scratch b", "tmp b", wide.as_str()]].concat());
+        assert_eq!(texts_in(&other, split).await, [vec!["a a"; 8], vec!["b b"; 40]].concat());
+        let found = other.lookup(ROOT, other.root(), b"lost+found").await.unwrap().ino;
+        assert_eq!(texts_in(&other, found).await, ["only.conflict- copy"]);
+        assert_eq!(losses.len(), 3, "{losses:?}");
+        for loss in losses {
+            let (dir, name) = loss.entry.unwrap();
+            assert_eq!(Some(other.lookup(ROOT, dir, &name).await.unwrap().ino), loss.ino);
+        }
+    });
+}
+
+#[test]
+fn an_append_without_a_reply_is_stored_once_although_the_hosts_restart() {
+    crate::simulate(async || {
+        let mut world = Testbed::start(ONE_SHARD).await;
+        let other = world.mount("other").await;
+        let (dir, mut killed) = (directory(&other, b"dir").await, Vec::new());
+        for delay_us in (0..=6000).step_by(400) {
+            let ino = make(&other, dir, &delay_us.to_string(), ".".into()).await;
+            let client = Client::start(&world, async move |fs, steps| {
+                fs.open(ROOT, ino, false, true).await.unwrap();
+                fs.append(ino, "a".into()).await.unwrap();
+                steps.fetch_add(1, SeqCst);
+                fs.flush(ino).await.unwrap();
+            });
+            killed.push((ino, client.kill_after(1, Duration::from_micros(delay_us)).await));
+        }
+        for n in 0..3 {
+            world.kill(n);
+            world.restart(n).await;
+            leader(&other, dir.shard()).await;
+        }
+        for (ino, client) in killed {
+            other.open(ROOT, ino, true, true).await.unwrap();
+            other.append(ino, "b".into()).await.unwrap();
+            other.release(ino).await.unwrap();
+            assert_eq!(client.recover(&world).await.len(), 0);
+        }
+        let texts = texts_in(&other, dir).await;
+        assert!(texts.iter().all(|text| text == " .ab" || text == " .ba"), "{texts:?}");
     });
 }
 
@@ -329,11 +448,7 @@ fn logged_commits_are_recovered_after_all_their_slots_have_moved() {
             for (name, content) in (0..16).map(file) {
                 make(fs, dir, &name, content).await;
             }
-            while fs.dirty_bytes() > 0 {
-                // Nothing announces the end of a write-back after close.
-                sleep(Duration::from_millis(1)).await;
-            }
-            assert!(fs.operations_not_sent() > 0);
+            until_logged(fs).await;
         });
         let client = client.kill_after(1, Duration::ZERO).await;
         for drive in (1..=3).map(DriveId) {
