@@ -30,6 +30,7 @@ fn caches_save_requests_and_stay_coherent() {
     at.cluster.mount_command(reader, &format!(",metrics={}:{PORT}", reader.address())).run().unwrap();
     wait::until_true("the client serves metrics", SOON, || counts(&at, [&[]]).is_ok()).unwrap();
     a_reader_leaves_the_pages_of_other_nodes_alone(&at);
+    streams_keep_no_pages(&at);
     missing_names_cost_no_rpcs(&at);
     names_in_a_quiet_directory_stay_in_the_kernel(&at);
     another_nodes_change_expires_those_names(&at);
@@ -67,6 +68,38 @@ fn a_reader_leaves_the_pages_of_other_nodes_alone(at: &Mounted) {
     assert_eq!(same, sum);
     // The first read counts as one: on a busy machine it also fetches parity for the chunks that are late.
     assert!(BYTES + second.max(second_chunks) <= BYTES * 13 / 10, "{second} bytes read again, {second_chunks} fetched");
+}
+
+/// Streams to two files, and then mixes writes with reads and stores through descriptors that came later.
+const STREAMS: &str = r#"
+import ctypes, mmap, os
+MIB, SYS_CACHESTAT = 1 << 20, 451
+def stream(name, access, mib, most_cached_mib):
+    fd, block, counts = os.open(name, os.O_CREAT | access), mmap.mmap(-1, MIB), (ctypes.c_uint64 * 5)()
+    block.write(b"." * MIB)
+    for _ in range(mib): assert os.write(fd, block) == MIB
+    if tuple(map(int, os.uname().release.split(".")[:2])) >= (6, 6):
+        ctypes.CDLL(None).syscall(SYS_CACHESTAT, fd, bytes(16), counts, 0)
+        assert counts[0] * mmap.PAGESIZE <= most_cached_mib * MIB, (name, counts[0])
+    return fd
+for name, access, mib, most_cached_mib in ("write-only", os.O_WRONLY, 4, 0), ("read-write", os.O_RDWR, 20, 16):
+    fd, end = stream(name, access, mib, most_cached_mib), mib * MIB
+    os.write(fd, b"a")
+    reader, pages = os.open(name, os.O_RDONLY), mmap.mmap(os.open(name, os.O_RDWR), 0)
+    pages[end - 4:] = b"1234b"
+    os.pwrite(fd, b"c", end - 3), os.pwrite(fd, b"d", end + 1)
+    assert pages[end - 5:] == b".1c34b"
+    pages[end - 1] = ord("5")
+    assert os.pread(reader, 100, end - 5) == b".1c35bd"
+    pages.flush()
+"#;
+
+fn streams_keep_no_pages(at: &Mounted) {
+    let count = || counts(at, [&["forebay_client_fuse_requests_total", "opcode=\"write\""]]);
+    let (_, [writes]) = growth(count, || at.run(READER, &format!("python3 -c '{STREAMS}'"))).unwrap();
+    // One for each MiB, and for each file three small ones and the write-back of two pages, at most three times.
+    assert!((24..=24 + 2 * 9).contains(&writes), "{writes} WRITE requests");
+    assert_eq!(at.run(WRITER, "tail -qc 7 write-only read-write").unwrap(), ".1c35bd.1c35bd");
 }
 
 fn missing_names_cost_no_rpcs(at: &Mounted) {

@@ -46,6 +46,7 @@ pub struct Front {
     passthrough: Option<Arc<Passthrough>>,
     no_link_atime: bool,
     no_dir_atime: bool,
+    has_streams: bool,
     pub(crate) is_exported: bool,
     unmount: flush::Unmount,
 }
@@ -76,6 +77,8 @@ impl Front {
             passthrough,
             no_link_atime: options.skips_atime(),
             no_dir_atime: options.skips_atime() || options.no_dir_atime,
+            // File servers keep descriptors open long after their clients, and `sync` would apply to each request.
+            has_streams: !options.export && !options.sync,
             is_exported: options.export,
             unmount: flush::Unmount::new(options.timeout),
         }
@@ -84,11 +87,11 @@ impl Front {
     /// Returns a callback that takes the notifier, the size probe and the negotiated INIT flags. Until it is called,
     /// all cache timeouts are zero.
     pub fn kernel_attacher(&self) -> impl FnOnce(Notifier, Arc<Probe>, u64) + use<> {
-        let (kernel, appenders) = (self.ops.kernel.clone(), self.ops.appenders.clone());
+        let (kernel, direct_io, has_streams) = (self.ops.kernel.clone(), self.ops.direct_io.clone(), self.has_streams);
         move |notifier, probe, negotiated| {
             kernel.attach_notifier(notifier, probe);
             if negotiated & init::DIRECT_IO_ALLOW_MMAP != 0 {
-                appenders.allow_mapping();
+                direct_io.allow_mapping(has_streams);
             }
         }
     }
@@ -148,7 +151,7 @@ impl Front {
 
     /// Builds the reply to an `open` with these flags. `is_new` means that it created an empty file.
     fn opened(&self, at: &Context, ino: InodeId, flags: i32, is_new: bool) -> Opened {
-        let (mode, handle) = (OpenMode::of(flags), handle_of(at, flags));
+        let (mode, handle) = (OpenMode::of(flags), handle_of(at.unique(), flags));
         let is_counted = self.is_open_already(at, handle);
         let starts_mark = self.ops.open_files.open((ino, handle), flags, is_new);
         self.ops.open_files.set_opener((ino, handle), at.caller().pid);
@@ -156,7 +159,8 @@ impl Front {
         if let Some(copies) = self.passthrough.as_ref().filter(|_| is_counted) {
             copies.release(ino);
         }
-        let direct = backing.is_none() && self.ops.appenders.open(ino, handle, flags);
+        let has_readers = || self.ops.open_files.has_readers(ino);
+        let direct = backing.is_none() && self.ops.direct_io.open(ino, handle, flags, has_readers);
         let (access, appends, by_copy) = (flags & O_ACCMODE, flags & O_APPEND != 0, backing.is_some());
         let note =
             notes::keep_open(ino, handle.0, OpenHandle { access, appends, is_direct: direct && mode.write, by_copy });
@@ -166,6 +170,7 @@ impl Front {
             self.accessed(ino, flags);
             return Opened { handle, flags: opened::PASSTHROUGH, backing };
         }
+        let starts_mark = starts_mark || (direct && mode.write && !appends);
         let direct = if direct { opened::DIRECT_IO } else { 0 };
         let drops_pages = (mode.read && mode.write && self.ops.mapped.opened(ino, handle)) || starts_mark || is_counted;
         Opened { handle, flags: if drops_pages { direct } else { self.keeps(ino) | direct }, backing: 0 }
@@ -383,7 +388,7 @@ impl forebay_fuse::Filesystem for Front {
         if self.ops.locks.is_visit(at) {
             return Ok(Opened { handle: VISIT, flags: opened::KEEP_CACHE, backing: 0 });
         }
-        if !self.is_open_already(at, handle_of(at, flags)) {
+        if !self.is_open_already(at, handle_of(at.unique(), flags)) {
             if OpenMode::of(flags).write {
                 self.ops.check_writer(at.caller().pid).await.map_err(refuse(at))?;
             }
@@ -403,7 +408,7 @@ impl forebay_fuse::Filesystem for Front {
     ) -> Result<(Entry, Opened), Errno> {
         let (flags, mode) = (flags.cast_signed(), convert::new_mode(mode, umask));
         let create = pin!(self.ops.create(at.caller(), inode(node), &name, mode, flags));
-        let attr = self.ops.create_open_once(at, handle_of(at, flags), create).await.map_err(refuse(at))?;
+        let attr = self.ops.create_open_once(at, handle_of(at.unique(), flags), create).await.map_err(refuse(at))?;
         Ok((self.entry(at, node, &name, &attr), self.opened(at, attr.ino, flags, attr.size == 0)))
     }
 
@@ -417,7 +422,7 @@ impl forebay_fuse::Filesystem for Front {
     ) -> Result<(Entry, Opened), Errno> {
         let (flags, mode) = (flags.cast_signed(), convert::new_mode(mode, umask));
         let create = pin!(self.ops.tmpfile(at.caller(), inode(node), mode, flags));
-        let attr = self.ops.create_open_once(at, handle_of(at, flags), create).await.map_err(refuse(at))?;
+        let attr = self.ops.create_open_once(at, handle_of(at.unique(), flags), create).await.map_err(refuse(at))?;
         // There is no dentry to cache.
         let (kept, life) = self.attributes(at, &attr);
         let node = convert::node(attr.ino);
@@ -444,9 +449,8 @@ impl forebay_fuse::Filesystem for Front {
             self.ops.write_errors.check(write.handle, at.caller().pid, Call::Write).map_err(refuse(at))?;
             self.traffic.checkpoints.written(write.handle, (at.caller().pid, at.caller().uid));
         }
-        let past_pages = !write.from_cache && self.ops.appenders.has(ino, write.handle);
         // The kernel does not sync direct writes itself.
-        let syncs = past_pages && write.flags.cast_signed() & O_DSYNC != 0;
+        let syncs = write.flags.cast_signed() & O_DSYNC != 0 && self.ops.is_direct(ino, &write);
         let open = (ino, write.handle);
         if write.from_cache {
             self.ops.write(at, ino, write).await.map_err(refuse(at))?;
@@ -457,7 +461,6 @@ impl forebay_fuse::Filesystem for Front {
             let written = self.ops.change_content(open, unprivileged, change).await;
             self.mark_if_cut(at, (ino, end), written).await?;
         }
-        self.ops.keep_pages_coherent(ino, past_pages).await;
         self.ops.kernel.written(ino);
         if syncs {
             Box::pin(self.fsync(at, node, open.1, true)).await?;
@@ -480,6 +483,8 @@ impl forebay_fuse::Filesystem for Front {
         self.ops.fs.report_access(inode(node)).await;
         if let Err(error) = &flushed {
             Box::pin(self.traffic.jobs.note_failed_call((at.caller().pid, at.caller().uid), error.to_string())).await;
+        } else if writes(handle) {
+            self.traffic.jobs.until_errors_are_reported(at.caller().uid).await;
         }
         self.ops.write_errors.check(handle, at.caller().pid, Call::Close).and(flushed).and(unlocked).map_err(refuse(at))
     }
@@ -497,7 +502,7 @@ impl forebay_fuse::Filesystem for Front {
         let Some(_until_released) = self.ops.open_files.replace_note((ino, handle), None) else { return Ok(()) };
         let releasing = self.ops.begin_release(ino, handle);
         self.ops.kernel.unknown_pages.released(ino);
-        self.ops.appenders.release(ino, handle);
+        self.ops.direct_io.release(ino, handle);
         self.ops.mapped.released(ino, handle);
         if let Some(copies) = &self.passthrough {
             copies.release(ino);

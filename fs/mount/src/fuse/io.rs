@@ -109,35 +109,63 @@ impl Ops {
         let phase = if from_cache { Phase::WritingBack } else { Phase::Writing };
         let pages = Arc::new(self.kernel.pages.uses(ino, &bytes, phase));
         at.hold(pages.clone());
+        let (is_direct, flags) = (self.is_direct(ino, &write), write.flags.cast_signed());
+        if !is_direct {
+            self.direct_io.paged(ino, bytes.end);
+        }
         if from_cache {
             return self.write_back(ino, write.offset, write.data).await;
         }
-        if write.flags.cast_signed() & nix::libc::O_DIRECT == 0 && !self.appenders.has(ino, write.handle) {
+        let is_cached = !is_direct && flags & nix::libc::O_DIRECT == 0;
+        let drops_pages = is_cached && self.mapped.is_stream(ino, &bytes);
+        if is_cached && !drops_pages {
             self.mapped.written(ino, write.offset, &write.data);
         }
-        let _under_way = self.writes.begin(ino, bytes.clone());
+        let under_way = self.writes.begin(ino, bytes.clone());
+        // A `stat` must not show the new size while a mapping still has the old last page.
+        let _stale = (is_direct && self.direct_io.has_pages(ino, bytes.start))
+            .then(|| self.kernel.pages.pending_invalidation(ino));
         self.kernel.sizes.writing(ino, thread, bytes.end);
         let overtaken =
             self.recent_page_reads.overtook(ino, &bytes, thread).then(|| self.kernel.pages.pending_invalidation(ino));
-        if !self.fs.has_lease(ino) && !self.fs.holds_range(ino, ByteRange::between(bytes.start, bytes.end)) {
-            // Without a lease, no invalidation would arrive when another node overwrites these pages.
+        // Without a lease, no invalidation would arrive when another node overwrites these pages.
+        let is_leased =
+            || self.fs.has_lease(ino) || self.fs.holds_range(ino, ByteRange::between(bytes.start, bytes.end));
+        if drops_pages || !(is_direct || is_leased()) {
             Box::pin(self.kernel.pages.invalidate_written(ino, &bytes)).await;
+        }
+        if drops_pages && self.kernel.pages.is_pending(ino) {
+            // The kernel may have kept them.
+            self.mapped.written(ino, write.offset, &write.data);
         }
         let written = self.put(at, ino, write, &pages).await;
         self.mapped.old_ends.written(ino).await;
         if let Some(pending_invalidation) = overtaken {
             // Invalidate before replying, because mappings do not wait for pending invalidations.
-            Box::pin(self.kernel.pages.invalidate_range(ino, bytes, pending_invalidation)).await;
+            Box::pin(self.kernel.pages.invalidate_range(ino, bytes.clone(), pending_invalidation)).await;
+        }
+        drop(under_way);
+        if is_direct
+            && let Some(stale) = self.direct_io.take_stale(ino, (flags & nix::libc::O_APPEND == 0).then_some(bytes))
+        {
+            let pages = &self.kernel.pages;
+            Box::pin(pages.invalidate_range(ino, stale, pages.pending_invalidation(ino))).await;
         }
         written
+    }
+
+    /// Whether a write comes from a descriptor with [direct I/O](super::direct_io).
+    pub(super) fn is_direct(&self, ino: InodeId, write: &WriteRequest) -> bool {
+        !write.from_cache && self.direct_io.has(ino, write.handle)
     }
 
     /// Handles the kernel's write-back of mapped pages.
     async fn write_back(&self, ino: InodeId, offset: u64, data: Bytes) -> Outcome<()> {
         let (before, _updates_copies) = self.mapped.writing_back(ino, offset, &data);
         let let_go = self.killed.are_stuck();
-        if self.fs.writes_behind(ino) && !self.fs.is_merging(ino) && !self.kernel.pages.is_pending(ino) {
-            // No other node has changed the file since the kernel read these pages.
+        let may_be_stale = self.kernel.pages.is_pending(ino) || self.direct_io.has_writers(ino);
+        if self.fs.writes_behind(ino) && !self.fs.is_merging(ino) && !may_be_stale {
+            // Neither another node nor direct I/O has changed the file since the kernel read these pages.
             self.fs.check_mapped_stores(ino)?;
             return self.fs.write_pages(ino, offset, data, let_go).await;
         }
@@ -169,16 +197,6 @@ impl Ops {
             pages.confirms(pending_invalidation);
         }
         Ok(())
-    }
-
-    /// Call after a write. If it used [direct I/O](super::appenders), invalidates cached pages, which would lack it.
-    pub(super) async fn keep_pages_coherent(&self, ino: InodeId, past_pages: bool) {
-        let pages = &self.kernel.pages;
-        if !past_pages {
-            self.appenders.paged(ino);
-        } else if self.appenders.take_pages(ino) {
-            Box::pin(pages.forget(ino, pages.pending_invalidation(ino))).await;
-        }
     }
 
     /// `copy_file_range`. If the files cannot share the extents, the kernel copies the data.

@@ -69,7 +69,7 @@ impl Ops {
                 break;
             }
             let Some(attr) = pages.begin_reading(|| self.fs.attr_for_read(ino)) else { continue };
-            self.appenders.paged(ino);
+            self.direct_io.paged(ino, range.end());
             // The kernel zero-fills a short reply up to the size it has.
             if attr.size < range.end() && !self.kernel.shorten(&attr).await {
                 // The request that changes the size may be waiting for other nodes, and they for this lease.

@@ -89,7 +89,7 @@ pub(crate) struct SavedConnection {
 pub(crate) struct SavedMain {
     pub connection: SavedConnection,
     pub files: Vec<SavedFile>,
-    /// The handles that append with direct I/O.
+    /// The handles that write with direct I/O.
     pub appenders: Vec<(InodeId, u64)>,
     pub mapped: Vec<SavedMappedFile>,
     pub write_errors: SavedWriteErrors,

@@ -76,7 +76,7 @@ pub(crate) enum Note {
 pub(crate) struct OpenHandle {
     pub access: i32,
     pub appends: bool,
-    /// Whether it appends with direct I/O.
+    /// Whether it writes with direct I/O.
     pub is_direct: bool,
     /// Whether it uses passthrough.
     pub by_copy: bool,

@@ -158,6 +158,11 @@ impl OpenFiles {
         self.part(ino).files.get(&ino).is_some_and(|file| !file.handles.is_empty())
     }
 
+    /// Whether a handle of the file can read, and so map it.
+    pub fn has_readers(&self, ino: InodeId) -> bool {
+        self.part(ino).files.get(&ino).is_some_and(|file| file.handles.values().any(|open| open.access != O_WRONLY))
+    }
+
     /// The file of a handle, if that is open. This searches the whole table.
     pub fn file_of(&self, handle: Handle) -> Option<InodeId> {
         let has_it = |(ino, file): (&InodeId, &OpenFile)| file.handles.contains_key(&handle.0).then_some(*ino);

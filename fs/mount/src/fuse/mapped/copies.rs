@@ -33,11 +33,13 @@ pub(super) struct PageCopies {
     pages: BTreeMap<u64, Page>,
     memory_bytes: u64,
     age: u64,
+    /// Whether the kernel has read any page.
+    pub was_filled: bool,
 }
 
 impl PageCopies {
     pub fn new(ino: InodeId, page_bytes: u64) -> Self {
-        Self { ino, page_bytes, pages: BTreeMap::new(), memory_bytes: 0, age: 0 }
+        Self { ino, page_bytes, pages: BTreeMap::new(), memory_bytes: 0, age: 0, was_filled: false }
     }
 
     pub fn memory_bytes(&self) -> u64 {
@@ -46,6 +48,7 @@ impl PageCopies {
 
     /// Records whole pages that hold `pieces`, followed by zeros.
     pub fn fill(&mut self, bytes: Range<u64>, pieces: &[Bytes]) {
+        self.was_filled = true;
         let (mut pieces, mut piece) = (pieces.iter().cloned(), Bytes::new());
         for start in bytes.step_by(self.page_bytes as usize) {
             let mut page = Vec::with_capacity(self.page_bytes as usize);

@@ -6,7 +6,7 @@
 //!
 //! FUSE does not report `mmap`. A writable shared mapping needs a descriptor that is open for reading and writing, so
 //! every file with such a descriptor is tracked. Any page that the kernel has can be mapped later without a request,
-//! so a copy goes only after its page.
+//! so a copy goes only after its page. A [stream](MappedFiles::is_stream) saves the copies by keeping no pages.
 
 mod copies;
 mod old_ends;
@@ -30,6 +30,10 @@ use old_ends::OldEnds;
 /// All copies together may take this fraction of the node's memory, and at least [`LEAST_LIMIT_BYTES`].
 const MEMORY_DIVISOR: u64 = 16;
 const LEAST_LIMIT_BYTES: u64 = 256 << 20;
+/// A file counts as a stream once its copies take this much.
+const STREAM_BYTES: u64 = 16 << 20;
+/// Smaller writes are cheaper to copy than to invalidate.
+const STREAM_WRITE_BYTES: u64 = 256 << 10;
 
 struct File {
     /// The descriptors that are open for reading and writing.
@@ -120,6 +124,16 @@ impl MappedFiles {
     /// Records data that was written through the page cache.
     pub fn written(self: &Arc<Self>, ino: InodeId, offset: u64, data: &[u8]) {
         self.record(ino, |copies| copies.write(offset, data));
+    }
+
+    /// Whether a write through the page cache is a large one of whole pages, to a large file that has only been written.
+    /// The caller then invalidates its pages instead of calling [`Self::written`].
+    pub fn is_stream(&self, ino: InodeId, bytes: &Range<u64>) -> bool {
+        let is_stream =
+            |file: &File| !file.has_had_stores && !file.copies.was_filled && file.copies.memory_bytes() >= STREAM_BYTES;
+        bytes.end - bytes.start >= STREAM_WRITE_BYTES
+            && (bytes.start | bytes.end).is_multiple_of(self.pages.page_bytes)
+            && self.find(ino).is_some_and(|file| is_stream(&lock(&file)))
     }
 
     /// Records that the kernel drops the whole pages of `bytes` and zeroes the rest.
