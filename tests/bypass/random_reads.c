@@ -1,9 +1,9 @@
 /* Benchmark: random 4 KiB reads of one file, through the C API at depth 32 or with O_DIRECT preads.
  *
- *   random_reads api|direct FILE READS
+ *   random_reads api|direct FILE READS [COPY]
  *
  * Both modes read the same offsets. Reads run in rounds that fill 4 MiB of buffers. Between rounds the clock is stopped
- * and every block is compared with a copy of the file in memory. Prints one line of JSON.
+ * and every block is compared with a copy in memory, which is loaded from COPY or FILE. Prints one line of JSON.
  */
 #define _GNU_SOURCE
 #include <err.h>
@@ -66,12 +66,12 @@ static void read_directly(int fd, const struct forebay_request *requests, unsign
 }
 
 int main(int argc, char **argv) {
-    if (argc != 4 || (strcmp(argv[1], "api") && strcmp(argv[1], "direct")) || atol(argv[3]) <= 0)
-        errx(2, "usage: random_reads api|direct FILE READS");
+    if (argc < 4 || argc > 5 || (strcmp(argv[1], "api") && strcmp(argv[1], "direct")) || atol(argv[3]) <= 0)
+        errx(2, "usage: random_reads api|direct FILE READS [COPY]");
     int uses_api = !strcmp(argv[1], "api");
     uint64_t reads = (uint64_t)atol(argv[3]), random = 1;
     size_t size;
-    char *expected = load(argv[2], &size), *buffers;
+    char *expected = load(argv[argc == 5 ? 4 : 2], &size), *buffers;
     int fd = open(argv[2], O_RDONLY | O_DIRECT), file = -1;
     if (fd < 0)
         err(1, "%s", argv[2]);

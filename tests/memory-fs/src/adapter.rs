@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use forebay_fuse::abi::codes::opened;
 use forebay_fuse::abi::{
     Attr, Entry, Handle, Listing, LockKind, LockOwner, LockRequest, NodeId, Opened, ReadRequest, Reply, SetAttr,
     SetTime, SizedValue, StatFs, Time, WriteRequest,
@@ -14,7 +15,7 @@ use forebay_fuse::transport::{Classic, Device, MountFlags, MountSettings, Transp
 use forebay_fuse::{Context, Errno, Filesystem, Session, Settings};
 
 use crate::wire::Wire;
-use crate::{Answer, Change, Memory, Stat};
+use crate::{Answer, Change, Floor, Memory, Stat};
 
 /// A lookup of a name with this prefix never returns.
 pub const HANGS: &str = "hangs";
@@ -22,26 +23,35 @@ pub const HANGS: &str = "hangs";
 pub const NEVER_CLOSED: &str = "never closed";
 
 /// The adapter that serves FUSE requests from an in-memory filesystem.
+#[derive(Default)]
 pub struct FuseAdapter {
     memory: Memory,
     life: Duration,
     never_closed: AtomicU64,
     /// If set, read data passes through a TCP connection.
     wire: Option<Wire>,
+    /// If set, it keeps the file data, and files use direct I/O.
+    floor: Option<Floor>,
 }
 
 impl FuseAdapter {
     /// Creates an empty filesystem whose entries and attributes the kernel may cache for `life`.
-    #[must_use]
     pub fn new(life: Duration) -> Arc<Self> {
-        Arc::new(Self { memory: Memory::default(), life, never_closed: AtomicU64::new(0), wire: None })
+        Arc::new(Self { life, ..Self::default() })
     }
 
     /// Like [`Self::new`], but read data passes through a TCP connection.
-    #[must_use]
     pub fn far(life: Duration) -> Arc<Self> {
-        let (memory, never_closed, wire) = (Memory::default(), AtomicU64::new(0), Some(Wire::default()));
-        Arc::new(Self { memory, life, never_closed, wire })
+        Arc::new(Self { life, wire: Some(Wire::default()), ..Self::default() })
+    }
+
+    /// Like [`Self::new`], but `floor` keeps the file data.
+    pub fn on(floor: Floor, life: Duration) -> Arc<Self> {
+        Arc::new(Self { life, floor: Some(floor), ..Self::default() })
+    }
+
+    fn opened_file(&self) -> Opened {
+        Opened { flags: if self.floor.is_some() { opened::DIRECT_IO } else { 0 }, ..OPENED }
     }
 
     fn entry(&self, stat: Stat) -> Entry {
@@ -173,7 +183,7 @@ impl Filesystem for FuseAdapter {
         if flags & nix::libc::O_TRUNC.cast_unsigned() != 0 {
             self.memory.change(node.0, Change { size: Some(0), ..Change::default() })?;
         }
-        Ok(OPENED)
+        Ok(self.opened_file())
     }
 
     async fn create(
@@ -190,18 +200,24 @@ impl Filesystem for FuseAdapter {
         if name == NEVER_CLOSED.as_bytes() {
             self.never_closed.store(made.ino, Ordering::Relaxed);
         }
-        Ok((self.entry(made), OPENED))
+        Ok((self.entry(made), self.opened_file()))
     }
 
     async fn read(&self, _: &Context, node: NodeId, read: ReadRequest) -> Answer<Vec<Bytes>> {
         let ReadRequest { offset, size, .. } = read;
+        if let Some(floor) = &self.floor {
+            let left = self.memory.stat(node.0)?.size.saturating_sub(offset);
+            return floor.read(node.0, offset, left.min(size.into())).await;
+        }
         let bytes = self.memory.read(node.0, offset, size)?.into();
         let Some(wire) = &self.wire else { return Ok(vec![bytes]) };
         wire.carry(bytes).await.map(|bytes| vec![bytes]).map_err(|_| Errno::EIO)
     }
 
     async fn write(&self, _: &Context, node: NodeId, write: WriteRequest) -> Answer<u32> {
-        self.memory.write(node.0, write.offset, &write.data)
+        let Some(floor) = &self.floor else { return self.memory.write(node.0, write.offset, &write.data) };
+        floor.write(node.0, write.offset, &write.data).await?;
+        self.memory.set_size(node.0, write.offset + write.data.len() as u64).map(|()| write.data.len() as u32)
     }
 
     async fn flush(&self, _: &Context, node: NodeId, _: Handle, _: LockOwner) -> Answer<()> {
@@ -216,7 +232,8 @@ impl Filesystem for FuseAdapter {
     }
 
     async fn fsync(&self, _: &Context, _: NodeId, _: Handle, _: bool) -> Answer<()> {
-        Ok(())
+        let Some(floor) = &self.floor else { return Ok(()) };
+        floor.sync().await
     }
 
     async fn opendir(&self, _: &Context, _: NodeId, _: u32) -> Answer<Opened> {
@@ -258,6 +275,10 @@ impl Filesystem for FuseAdapter {
     }
 
     async fn setxattr(&self, _: &Context, node: NodeId, name: Bytes, value: Bytes, flags: u32, _: bool) -> Answer<()> {
+        if let Some(floor) = self.floor.as_ref().filter(|_| name == Floor::RANDOM_READS) {
+            let count = str::from_utf8(&value).ok().and_then(|count| count.parse().ok()).ok_or(Errno::EINVAL)?;
+            return floor.read_at_random(node.0, self.memory.stat(node.0)?.size, count).await;
+        }
         self.memory.set_xattr(node.0, &name, &value, flags.cast_signed())
     }
 

@@ -98,7 +98,6 @@ pub struct Disk {
 
 impl Disk {
     /// Mounts an empty disk. Must be called within a Tokio runtime.
-    #[must_use]
     pub fn mount() -> Self {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let (medium, spoil, cut, held, waiting) = Default::default();
@@ -121,7 +120,6 @@ impl Disk {
     }
 
     /// Where it is mounted.
-    #[must_use]
     pub fn path(&self) -> &Path {
         self.dir.path()
     }
@@ -137,7 +135,6 @@ impl Disk {
     }
 
     /// Number of blocked syncs.
-    #[must_use]
     pub fn syncs_held(&self) -> usize {
         self.drive.lock().waiting
     }

@@ -8,6 +8,7 @@
 
 mod adapter;
 mod disk;
+mod floor;
 mod medium;
 mod wire;
 
@@ -19,6 +20,7 @@ use nix::errno::Errno;
 
 pub use adapter::{FuseAdapter, HANGS, NEVER_CLOSED};
 pub use disk::{Corruption, Disk};
+pub use floor::Floor;
 
 /// The result of a filesystem call.
 pub type Answer<T> = Result<T, Errno>;
@@ -28,7 +30,6 @@ pub const ROOT: u64 = 1;
 
 /// A file's attributes, as `stat` returns them.
 #[derive(Clone, Debug)]
-#[allow(missing_docs, reason = "the fields are those of stat(2)")]
 pub struct Stat {
     pub ino: u64,
     pub mode: u32,
@@ -52,7 +53,6 @@ struct Node {
 
 /// The attributes that a `setattr` changes.
 #[derive(Clone, Copy, Debug, Default)]
-#[allow(missing_docs, reason = "the fields are those of stat(2)")]
 pub struct Change {
     pub mode: Option<u32>,
     pub uid: Option<u32>,
@@ -78,7 +78,6 @@ impl Default for Memory {
     }
 }
 
-#[allow(missing_docs, reason = "each is the system call of its name")]
 impl Memory {
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, Node>> {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
@@ -198,6 +197,11 @@ impl Memory {
         node.data[offset as usize..end].copy_from_slice(bytes);
         node.stat.size = node.data.len() as u64;
         Ok(bytes.len() as u32)
+    }
+
+    /// Sets the size of a file whose data is kept elsewhere.
+    fn set_size(&self, ino: u64, size: u64) -> Answer<()> {
+        self.lock().get_mut(&ino).map(|node| node.stat.size = size).ok_or(Errno::ESTALE)
     }
 
     /// Lists a directory's entries after cookie `after`, with their cookies. `.` and `..` come first.

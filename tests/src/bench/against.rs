@@ -6,16 +6,12 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-use nix::time::ClockId;
-use nix::unistd::Pid;
 
 use super::files;
 use super::ours::Ours;
 use super::place::Place;
 use super::report::Figure;
-use super::usage::Usage;
+use super::usage::{Clocks, Usage};
 use crate::cluster::{CLIENT_PROGRAM, ClusterSettings};
 use crate::demo::dataset::Numbers;
 use crate::error::{Context, LabError};
@@ -54,8 +50,8 @@ fn is_resolved(same: Ratio, more: Ratio) -> bool {
 struct Build {
     cluster: Ours,
     mounts: [PathBuf; 2],
-    /// Of this program, the clients and the hosts. `/proc` counts only in ticks of 10 ms.
-    clocks: Vec<ClockId>,
+    /// Of this program, the clients and the hosts.
+    clocks: Clocks,
 }
 
 impl Build {
@@ -64,20 +60,13 @@ impl Build {
         cluster.mount(1)?;
         let Usage { servers, clients } = Usage::of(&cluster)?;
         let pids = servers.into_keys().chain(clients.into_keys()).chain([std::process::id()]);
-        let clocks: Result<_, _> =
-            pids.map(|pid| ClockId::pid_cpu_clock_id(Pid::from_raw(pid.cast_signed()))).collect();
-        Ok(Self {
-            mounts: [cluster.outside(0)?, cluster.outside(1)?],
-            clocks: clocks.context(|| "find the daemons' clocks".to_owned())?,
-            cluster,
-        })
+        Ok(Self { mounts: [cluster.outside(0)?, cluster.outside(1)?], clocks: Clocks::of(pids)?, cluster })
     }
 
     fn seconds_of(&self, work: impl FnOnce() -> io::Result<()>) -> io::Result<f64> {
-        let used = || self.clocks.iter().map(|clock| clock.now().map(Duration::from)).sum::<Result<Duration, _>>();
-        let before = used()?;
+        let before = self.clocks.seconds()?;
         work()?;
-        Ok((used()? - before).as_secs_f64())
+        Ok(self.clocks.seconds()? - before)
     }
 
     /// Returns the processor time of each phase.

@@ -99,6 +99,15 @@ fn read_concurrently(place: &dyn Place, metric: &str, file: &[&str]) -> Result<V
     Ok(operated(place, metric, "read", &options)?.1)
 }
 
+/// Makes `count` random 4 KiB reads of a file, 32 at a time. Returns the processor time of fio's job.
+pub fn program_seconds_at_depth_32(place: &dyn Place, name: &str, count: usize) -> Result<f64, LabError> {
+    let (file, count) = (format!("--filename={name}"), format!("--number_ios={count}"));
+    let batches = ["--ioengine=libaio", "--iodepth=32", "--iodepth_batch=32", "--iodepth_batch_complete_min=32"];
+    let said = run(place, &[&["--rw=randread", "--bs=4k", "--direct=1", &file, &count][..], &batches].concat())?;
+    let [user, system, ms] = ["usr_cpu", "sys_cpu", "job_runtime"].map(|name| said[name].as_f64().unwrap_or(0.0));
+    Ok((user + system) / 100.0 * ms / 1000.0)
+}
+
 /// Returns fio's report, and the IOPS with their costs. `way` is `read` or `write`.
 fn operated(place: &dyn Place, metric: &str, way: &str, options: &[&str]) -> Result<(Value, Vec<Measured>), LabError> {
     let count = |said: Value| {

@@ -33,12 +33,20 @@ impl Fuse {
     pub const LABEL: &'static str = "fuse_limit";
     /// The report label of the variant that reads its data over a TCP connection.
     pub const FAR: &'static str = "wire_limit";
+    /// The variant that stores its data as Forebay does, with the least work.
+    pub const FLOOR: &'static str = "floor";
 
     /// Starts the variant named by `label` on a node.
     pub fn start(node: &Node, label: &'static str) -> Result<Self, LabError> {
         let mount = format!("/mnt/{label}");
-        let (how, at) = ((label == Self::FAR).then_some("--far"), mount.clone());
-        let daemon = Daemon::start(node, label, move |node| Ok(own_program(node, PROGRAM)?.args(how).arg(&at)))?;
+        let how: &[&str] = match label {
+            Self::FAR => &["--far"],
+            Self::FLOOR => &["--floor", crate::paths::DISK],
+            _ => &[],
+        };
+        let at = mount.clone();
+        let daemon =
+            Daemon::start(node, label, move |node| Ok(own_program(node, PROGRAM)?.args(how.iter().copied()).arg(&at)))?;
         let fuse = Fuse { label, folder: format!("{mount}/bench"), mount, clients: [node.clone()], _daemon: daemon };
         fuse.mount(0)?;
         fuse.shell(&format!("mkdir -p {}", fuse.folder()))?;

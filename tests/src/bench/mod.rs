@@ -13,13 +13,14 @@
 //!   map to defragment; [`directory`], which measures memory for one very large directory; and [`bypass`], which
 //!   compares Forebay's own I/O paths. [`jobs`] compares staged jobs with plain ones, and [`staging`]
 //!   compares transfers from and to S3 with `rclone`. [`snapshots`] compares a large filesystem with a small one,
-//!   [`nodes`] a large job with a small one, and [`security`] connections with and without TLS.
+//!   [`nodes`] a large job with a small one, [`cpu`] processor time with a floor, and [`security`] connections with and without TLS.
 
 pub mod accounting;
 pub mod against;
 pub mod background;
 pub mod bypass;
 pub mod cost;
+pub mod cpu;
 pub mod cross_node;
 pub mod dedup;
 pub mod degraded;
@@ -62,8 +63,8 @@ use serde::Serialize;
 use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
-    ACCOUNTING, ALONE, APART, BACKGROUND, BYPASS, CROSS_NODE, DEDUP, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS, GROUPS,
-    IOR, JOBS, JOURNAL, MDTEST, NODES, PACKING, PYTHON, SCALE, SECURITY, SHUFFLED, SNAPSHOTS, STAGING_HOSTS,
+    ACCOUNTING, ALONE, APART, BACKGROUND, BYPASS, CPU, CROSS_NODE, DEDUP, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS,
+    GROUPS, IOR, JOBS, JOURNAL, MDTEST, NODES, PACKING, PYTHON, SCALE, SECURITY, SHUFFLED, SNAPSHOTS, STAGING_HOSTS,
     STAGING_IMPORT, STAGING_RATES, TRAIN,
 };
 use self::ours::Ours;
@@ -210,28 +211,20 @@ fn apart(options: &Options, report: &mut Report) -> Result<(), LabError> {
         }
         ours.end()?;
     }
-    if options.wants(BYPASS) {
+    for group in [BYPASS, CPU, ACCOUNTING, JOURNAL, SNAPSHOTS].into_iter().filter(|group| options.wants(group)) {
         let ours = Ours::start(1, ClusterSettings::default().shards)?;
-        add(report, Ours::LABEL, bypass::measure(&ours, options.files)?);
-        ours.end()?;
-    }
-    if options.wants(ACCOUNTING) {
-        let ours = Ours::start(1, ClusterSettings::default().shards)?;
-        add(report, Ours::LABEL, accounting::measure(&ours)?);
-        ours.end()?;
-    }
-    if options.wants(JOURNAL) {
-        let ours = Ours::start(1, ClusterSettings::default().shards)?;
-        add(report, Ours::LABEL, journal::measure(&ours)?);
+        let measured = match group {
+            BYPASS => bypass::measure(&ours, options.files),
+            CPU => cpu::measure(&ours),
+            ACCOUNTING => accounting::measure(&ours),
+            JOURNAL => journal::measure(&ours),
+            _ => snapshots::measure(&ours, options.entries),
+        };
+        add(report, Ours::LABEL, measured?);
         ours.end()?;
     }
     if options.wants(BACKGROUND) {
         add(report, Ours::LABEL, background::measure()?);
-    }
-    if options.wants(SNAPSHOTS) {
-        let ours = Ours::start(1, ClusterSettings::default().shards)?;
-        add(report, Ours::LABEL, snapshots::measure(&ours, options.entries)?);
-        ours.end()?;
     }
     if options.wants(GATEWAYS) {
         add(report, Ours::LABEL, gateways::measure()?);

@@ -6,7 +6,7 @@ use super::against::MIN_PAIRS;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 33] = [
+pub const GROUPS: [&str; 34] = [
     "seq",
     "rand",
     "sync",
@@ -28,6 +28,7 @@ pub const GROUPS: [&str; 33] = [
     NODES,
     DIRECTORY,
     BYPASS,
+    CPU,
     JOBS,
     ACCOUNTING,
     JOURNAL,
@@ -67,6 +68,8 @@ pub const DEGRADED: &str = "degraded";
 pub const DIRECTORY: &str = "directory";
 /// The kernel-bypass paths against the plain mount. Runs only when selected by name.
 pub const BYPASS: &str = "bypass";
+/// Processor time over a floor. Runs only when selected by name.
+pub const CPU: &str = "cpu";
 /// The start of jobs on a hot dataset against that of plain jobs. Runs only when selected by name.
 pub const JOBS: &str = "jobs";
 /// The cost of per-job accounting to the client. Runs only when selected by name.
@@ -92,10 +95,11 @@ pub const STAGING_HOSTS: &str = "staging_hosts";
 /// One very large import.
 pub const STAGING_IMPORT: &str = "staging_import";
 /// Groups that start a Forebay cluster of their own. They run only when selected by name.
-pub const APART: [&str; 15] = [
+pub const APART: [&str; 16] = [
     NODES,
     DIRECTORY,
     BYPASS,
+    CPU,
     JOBS,
     ACCOUNTING,
     JOURNAL,

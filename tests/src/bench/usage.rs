@@ -1,7 +1,11 @@
 //! The daemons' CPU time, memory and disk writes, read from `/proc`.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::time::Duration;
+use std::{fs, io};
+
+use nix::time::ClockId;
+use nix::unistd::Pid;
 
 use super::place::Place;
 use crate::error::{Context, LabError};
@@ -30,6 +34,21 @@ pub struct Usage {
     pub servers: BTreeMap<u32, Process>,
     /// The daemons of the mounted clients, by PID.
     pub clients: BTreeMap<u32, Process>,
+}
+
+/// The processor time of some processes. `/proc` counts it only in ticks of 10 ms.
+pub struct Clocks(Vec<ClockId>);
+
+impl Clocks {
+    pub fn of(pids: impl Iterator<Item = u32>) -> Result<Self, LabError> {
+        let clocks: Result<_, _> =
+            pids.map(|pid| ClockId::pid_cpu_clock_id(Pid::from_raw(pid.cast_signed()))).collect();
+        clocks.map(Self).context(|| "find the daemons' clocks".to_owned())
+    }
+
+    pub fn seconds(&self) -> io::Result<f64> {
+        Ok(self.0.iter().map(|clock| clock.now().map(Duration::from)).sum::<Result<Duration, _>>()?.as_secs_f64())
+    }
 }
 
 /// Returns the busy ticks and the total ticks of all CPUs since boot.

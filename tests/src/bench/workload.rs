@@ -51,7 +51,7 @@ pub fn run(arguments: &[String]) -> io::Result<Outcome> {
     Ok(Outcome { cpu_seconds, crc: digest.finalize() })
 }
 
-fn timed(work: impl FnOnce() -> io::Result<()>) -> io::Result<f64> {
+pub(super) fn timed(work: impl FnOnce() -> io::Result<()>) -> io::Result<f64> {
     let now = || clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map(std::time::Duration::from);
     let start = now()?;
     work()?;
