@@ -30,6 +30,11 @@ const POLL: Duration = Duration::from_millis(250);
 /// Most shares that run at once.
 const RUNNING_MAX: u32 = 1024;
 
+/// The results of a share that has not finished.
+fn nothing() -> String {
+    "[]".to_owned()
+}
+
 struct Share {
     task: Arc<Task>,
     tier: Option<TierId>,
@@ -40,6 +45,16 @@ struct Share {
 }
 
 impl Share {
+    fn new(tier: Option<TierId>, may_begin: bool) -> Arc<Self> {
+        Arc::new(Self {
+            task: Arc::new(Task::new(0)),
+            tier,
+            renewed: Mutex::new(Instant::now()),
+            may_begin: watch::Sender::new(may_begin),
+            results: watch::Sender::new(None),
+        })
+    }
+
     fn is_running(&self) -> bool {
         self.results.borrow().is_none()
     }
@@ -78,7 +93,6 @@ impl Share {
     }
 
     async fn run(&self, work: Work, spec: ShareSpec) {
-        let nothing = || "[]".to_owned();
         let (outcome, results) = tokio::select! {
             biased;
             () = self.task.cancelled() => (Outcome::Cancelled, nothing()),
@@ -90,6 +104,10 @@ impl Share {
         };
         // A share that exports a large file has shares of its own.
         super::stop_all(&work).await;
+        self.end(outcome, results);
+    }
+
+    fn end(&self, outcome: Outcome, results: String) {
         // One step for `reply`, which must never see an ended task without its results.
         self.results.send_modify(|kept| {
             self.task.end(outcome);
@@ -120,20 +138,23 @@ impl Shares {
         if known.values().filter(|share| share.is_running()).count() >= RUNNING_MAX as usize {
             return Err(TierError::TooManyTasks { limit: RUNNING_MAX });
         }
-        let (task, renewed) = (Arc::new(Task::new(0)), Mutex::new(Instant::now()));
-        let work = Work::new(task.clone(), stores.clone(), spec.fs);
-        let (may_begin, results) = (watch::Sender::new(!waits), watch::Sender::new(None));
-        let share = Arc::new(Share { task, tier: spec.tier, renewed, may_begin, results });
+        let share = Share::new(spec.tier, !waits);
+        let work = Work::new(share.task.clone(), stores.clone(), spec.fs);
         let reply = waits.then(|| share.reply());
         known.insert(id, share.clone());
+        self.keep(id, share.clone(), async move { share.run(work, spec).await });
+        Ok(reply)
+    }
+
+    /// Does a share's work in the background, and forgets the share when its lease has expired after that.
+    fn keep(&self, id: TaskId, share: Arc<Share>, work: impl Future<Output = ()> + Send + 'static) {
         let (mut running, known) = (lock(&self.running), self.known.clone());
         while running.try_join_next().is_some() {}
         running.spawn(async move {
-            share.run(work, spec).await;
+            work.await;
             share.expired().await;
             lock(&known).remove(&id);
         });
-        Ok(reply)
     }
 
     fn share(&self, id: TaskId) -> Result<Arc<Share>, TierError> {
@@ -149,9 +170,15 @@ impl Shares {
         Ok(share.reply())
     }
 
-    /// Stops a share, and replies when it has stopped.
+    /// Stops a share, and replies when it has stopped. The request may overtake the start, which then starts nothing.
     pub async fn stop(&self, id: TaskId) -> Result<TierReply, TierError> {
-        let share = self.share(id)?;
+        let stopped = || {
+            let share = Share::new(None, false);
+            share.end(Outcome::Cancelled, nothing());
+            self.keep(id, share.clone(), async {});
+            share
+        };
+        let share = lock(&self.known).entry(id).or_insert_with(stopped).clone();
         share.task.cancel();
         share.ended().await;
         Ok(share.reply())

@@ -15,7 +15,9 @@ use forebay_types::{Attr, Cred, InodeId, TaskId, TierId, Uuid};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::frame::Service;
 use forebay_wire::stats;
-use forebay_wire::tier::{Conflict, Progress, TaskSpec, TaskState, TierError, TierReply, TierRequest};
+use forebay_wire::tier::{
+    Conflict, Progress, ShareKind, ShareSpec, ShareStep, TaskSpec, TaskState, TierError, TierReply, TierRequest,
+};
 
 const ROOT: Cred = Cred::ROOT;
 const HOSTS: usize = Plan::THREE.hosts;
@@ -209,6 +211,15 @@ async fn shares_stop_when_their_task_is_cancelled_or_its_host_dies() {
     let task = world.start_blocked_export(0, dir, "out").await;
     world.ask(0, TierRequest::Cancel { task }).await;
     assert_eq!(world.wait(task, |_| false).await.state, TaskState::Cancelled);
+    assert_eq!(world.hosts_using_tier(0..HOSTS).await, 0);
+
+    // The stop of a share can overtake its start.
+    let share = Cluster::new_task_id().unwrap();
+    let spec = ShareSpec { fs: world.fs.id(), kind: ShareKind::Export, tier: Some(world.tier), work: String::new() };
+    for step in [ShareStep::Stop, ShareStep::Start(Box::new(spec))] {
+        let reply = world.ask(1, TierRequest::Share { share, step }).await;
+        assert!(matches!(reply, TierReply::Share { progress, .. } if progress.state == TaskState::Cancelled));
+    }
     assert_eq!(world.hosts_using_tier(0..HOSTS).await, 0);
 
     world.start_blocked_export(2, dir, "out").await;
