@@ -13,8 +13,9 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use forebay_direct::BufferPool;
+use forebay_erasure::ReedSolomonCodec;
 use forebay_erasure::crc::{block_crcs, combine, verify};
-use forebay_erasure::{Codec, ReedSolomonCodec};
 use forebay_types::Geometry;
 use forebay_types::limits::BLOCK_BYTES;
 use nix::errno::Errno;
@@ -93,11 +94,13 @@ impl Floor {
     }
 
     fn put_stripe(&self, log: &mut Log, stripe: &Bytes) -> Answer<()> {
-        let (at, data) = (log.crcs.len() * BLOCK_BYTES, Vec::from_iter(stripe.chunks(CHUNK_BYTES)));
-        let parity = self.codec.encode(GEOMETRY, &data).map_err(|_| Errno::EIO)?;
-        let chunks = data.iter().map(|chunk| stripe.slice_ref(chunk)).chain(parity.into_iter().map(Bytes::from));
-        for (index, chunk) in chunks.enumerate() {
-            let crcs = block_crcs(&chunk);
+        let at = log.crcs.len() * BLOCK_BYTES;
+        let data = Vec::from_iter(stripe.chunks(CHUNK_BYTES).map(|chunk| vec![stripe.slice_ref(chunk)]));
+        let mut parity = [CHUNK_BYTES; 2].map(|bytes| BufferPool::global().take_for_overwrite(bytes));
+        let mut buffers: [&mut [u8]; 2] = parity.each_mut().map(AsMut::as_mut);
+        let crcs = self.codec.encode_into(GEOMETRY, (&data, None), &mut buffers).map_err(|_| Errno::EIO)?;
+        let chunks = data.iter().flatten().cloned().chain(parity.map(Bytes::from_owner));
+        for (index, (chunk, crcs)) in chunks.zip(crcs).enumerate() {
             log.puts.push_back(self.send((at, index), CHUNK_BYTES, Some((chunk, combine(&crcs)))));
             if index < data.len() {
                 log.crcs.extend(crcs);
@@ -205,14 +208,11 @@ async fn send_batches(
         heads.put_bytes(0, HEAD_BYTES);
         socket.write_all_buf(&mut heads).await?;
         let expected = batch.iter().map(reply_bytes).sum::<usize>() + 1;
-        let mut reply = BytesMut::with_capacity(expected);
-        while reply.len() < expected {
-            if socket.read_buf(&mut reply).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
+        let mut reply = BufferPool::global().take_for_overwrite(expected);
+        socket.read_exact(reply.as_mut()).await?;
+        let mut reply = Bytes::from_owner(reply);
         for request in batch.drain(..) {
-            let data = reply.split_to(reply_bytes(&request)).freeze();
+            let data = reply.split_to(reply_bytes(&request));
             let _ = request.reply.send(data);
         }
     }

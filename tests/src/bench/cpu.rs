@@ -127,7 +127,8 @@ impl Program {
 
     /// Writes `calls` times `bytes`, each of which begins with its number from `first` on.
     fn write(&mut self, path: &Path, (first, calls): (usize, usize), bytes: usize) -> io::Result<File> {
-        let (mut file, buffer) = (File::create_new(path)?, self.buffer(bytes));
+        // `File::create_new` would open it for reading too.
+        let (mut file, buffer) = (File::options().write(true).create_new(true).open(path)?, self.buffer(bytes));
         for number in (first..first + calls).filter(|_| bytes > 0) {
             buffer[..8].copy_from_slice(&(number as u64).to_le_bytes());
             file.write_all(buffer)?;

@@ -69,7 +69,7 @@ fn ways(seaweed: &str) -> [(&'static str, [String; 2]); 6] {
 
 /// Measures the median CPU times, their ratios, and the gateway's peak memory after an object of 10 GiB.
 pub fn measure() -> Result<Vec<Measured>, LabError> {
-    let settings = ClusterSettings { log: "warn,forebayd=info".to_owned(), ..ClusterSettings::default() };
+    let settings = ClusterSettings { log: super::HOST_LOG.to_owned(), ..ClusterSettings::default() };
     let lab = Lab::builder()
         .storage_hosts(settings.hosts)
         .node("c1")

@@ -76,6 +76,8 @@ use crate::cluster::ClusterSettings;
 use crate::error::{Context, LabError};
 
 const PAIRS: u32 = 60;
+/// Only warnings, and the line by which a host is ready. For `--against`, its target in 0.4.0 is there too.
+const HOST_LOG: &str = "warn,forebay_server::program=info,forebayd=info";
 
 /// Runs the benchmark and prints the results. If one filesystem fails, the others are still measured, and all failures
 /// are reported at the end.

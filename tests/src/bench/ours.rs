@@ -68,7 +68,7 @@ impl Ours {
         settings: ClusterSettings,
         programs: &std::path::Path,
     ) -> Result<Self, LabError> {
-        let settings = ClusterSettings { log: "warn,forebayd=info".to_owned(), ..settings };
+        let settings = ClusterSettings { log: super::HOST_LOG.to_owned(), ..settings };
         let shards = settings.shards;
         let names: Vec<String> = (1..=clients).map(|number| format!("c{number}")).collect();
         let builder = Lab::builder().bind("bin", programs).storage_hosts(settings.hosts);

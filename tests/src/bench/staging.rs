@@ -99,7 +99,7 @@ fn task(cluster: &Cluster, verb: &str, arguments: &[&str], (files, moved): (u32,
 /// Starts a cluster, and mounts it on the node `c1`.
 fn start(hosts: u32, bind: (&str, &Path)) -> Result<(Lab, Cluster), LabError> {
     let (code, drive_mib) = if hosts == 1 { ("1+0", 8192) } else { ("4+2", 2048) };
-    let (code, log) = (code.to_owned(), "warn,forebayd=info".to_owned());
+    let (code, log) = (code.to_owned(), super::HOST_LOG.to_owned());
     let lab = Lab::builder().storage_hosts(hosts).node("c1").node("store").bind(bind.0, bind.1).start()?;
     lab.expect_logged(crate::logs::provoked::ANYTHING);
     let cluster = Cluster::start(&lab, &ClusterSettings { hosts, code, drive_mib, log, ..ClusterSettings::default() })?;
