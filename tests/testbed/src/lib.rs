@@ -397,7 +397,12 @@ impl Testbed {
 
     /// Silently blocks all traffic between the named client and a host.
     pub fn stall(&self, client: &str, host: usize) {
-        self.wires.as_ref().expect("started with wires").stall(client, host);
+        self.stall_all(client, host..host + 1);
+    }
+
+    /// [`Self::stall`] for any number of hosts. It ends an earlier stall.
+    pub fn stall_all(&self, client: &str, hosts: std::ops::Range<usize>) {
+        self.wires.as_ref().expect("started with wires").stall(client, hosts);
     }
 
     /// Steps a running host's wall clock by `secs`, until the host restarts.

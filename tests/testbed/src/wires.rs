@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Mutex;
 
 use forebay_net::{Endpoint, Role};
@@ -38,8 +39,8 @@ struct Cut {
     hosts: BTreeSet<usize>,
     /// The hosts that they can still reach.
     friends: BTreeSet<usize>,
-    /// A client and a host whose connection is stalled.
-    stalled: Option<(String, usize)>,
+    /// A client, and the hosts to which its connections are stalled.
+    stalled: (String, Range<usize>),
 }
 
 impl Cut {
@@ -84,9 +85,9 @@ impl Wires {
         self.cut.send_modify(|cut| (cut.hosts, cut.friends) = (set(hosts), set(friends)));
     }
 
-    /// Silently blocks all traffic between a client and a host.
-    pub fn stall(&self, client: &str, host: usize) {
-        self.cut.send_modify(|cut| cut.stalled = Some((client.into(), host)));
+    /// Silently blocks all traffic between a client and these hosts, and ends an earlier stall.
+    pub fn stall(&self, client: &str, hosts: Range<usize>) {
+        self.cut.send_modify(|cut| cut.stalled = (client.into(), hosts));
     }
 }
 
@@ -105,13 +106,13 @@ async fn bridge(mut near: TcpStream, to: usize, target: SocketAddr, mut cut: wat
     if apart(&cut.borrow()) {
         return Ok(());
     }
-    let ends = Some((caller.name, to));
+    let is_stalled = |cut: &Cut| cut.stalled.0 == caller.name && cut.stalled.1.contains(&to);
     tokio::select! {
         biased;
-        _ = cut.wait_for(|cut| apart(cut) || cut.stalled == ends) => {}
+        _ = cut.wait_for(|cut| apart(cut) || is_stalled(cut)) => {}
         forwarded = copy_bidirectional(&mut near, &mut far) => return forwarded.map(drop),
     }
     // Keep both ends open during the stall.
-    let _ = cut.wait_for(|cut| cut.stalled != ends).await;
+    let _ = cut.wait_for(|cut| !is_stalled(cut)).await;
     Ok(())
 }

@@ -1,5 +1,5 @@
 //! A leader that is partitioned from the other hosts but not from its clients may not know that it is deposed. It must
-//! still never serve stale data.
+//! still never serve stale data. A client that is cut off from all hosts waits for them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use forebay_client::Filesystem;
 use forebay_net::{call_cluster, call_meta};
-use forebay_testbed::{FILESYSTEM, Plan, TIMEOUT, Testbed};
+use forebay_testbed::directories::make;
+use forebay_testbed::files::pattern;
+use forebay_testbed::{FILESYSTEM, Plan, TIMEOUT, Testbed, until};
 use forebay_types::{Cred, Epoch, InodeId, SessionId, ShardId};
 use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, ClusterStatus};
 use forebay_wire::map::HostState;
@@ -222,4 +224,26 @@ async fn partitioned_leader_never_serves_stale_reads() {
     }
     writer.unmount().await.unwrap();
     reader.unmount().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hard_read_outlasts_an_outage_that_ends_during_its_attempt() {
+    const BYTES: u32 = 1 << 20;
+    let (world, content) = (Testbed::start_wired(Plan::THREE).await, pattern(BYTES as usize, 1));
+    let writer = world.mount("writer").await;
+    let ino = make(&writer, writer.root(), "file", content.clone()).await;
+    let cluster = world.cluster_within("reader", Duration::from_secs(2));
+    cluster.wait_through_outages();
+    until("the reader has the map", TIMEOUT, async || cluster.map().await.is_ok()).await;
+    let reader = Filesystem::mount(&cluster, FILESYSTEM, "reader").await.unwrap();
+    reader.read(ino, 0, 1).await.unwrap();
+
+    world.stall_all("reader", 0..Plan::THREE.hosts);
+    let mend = async {
+        // Longer than the timeout, and shorter than a call may take.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        world.stall_all("reader", 0..0);
+    };
+    let (read, ()) = tokio::join!(reader.read(ino, 0, BYTES), mend);
+    assert!(read.unwrap() == content);
 }
