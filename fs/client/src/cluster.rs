@@ -53,6 +53,10 @@ pub struct ClientOptions {
     /// Whether the client may take leases and locks. A new shard leader waits up to one lease period for every such
     /// client, so a client that sends few requests and may die together with a leader should do without.
     pub leases: bool,
+    /// Whether a session that would be [replaced](crate::Filesystem::reopen_ended_sessions) outlasts long outages.
+    /// Snapshots and exports wait for such a session while it is silent, so a client that stores everything before it
+    /// answers should do without.
+    pub keeps_session: bool,
     /// Whether the client may take delegations of directories that no other client uses. Operations in them are durable
     /// only after `fsync`, as on a local filesystem. Without delegation they are durable on return.
     pub delegate: bool,
@@ -67,6 +71,7 @@ impl Default for ClientOptions {
             most_leases: 1 << 18,
             read_around_bytes: 0,
             leases: true,
+            keeps_session: true,
             delegate: false,
         }
     }
@@ -114,6 +119,16 @@ impl RetryBudget {
     /// A budget for a single attempt with the given timeout.
     pub fn once(timeout: Duration) -> Self {
         Self { pause: timeout, ..Self::new(timeout) }
+    }
+
+    /// Counts the time from now on.
+    pub fn restart(&mut self) {
+        self.until = Instant::now() + self.timeout;
+    }
+
+    /// False for a single attempt, such as that of a read-ahead.
+    pub fn allows_retries(&self) -> bool {
+        self.pause < self.timeout
     }
 
     /// Time left for one call, at most [`CALL_TIMEOUT`].

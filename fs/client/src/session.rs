@@ -228,8 +228,8 @@ fn mark_ended(state: &watch::Sender<State>, id: SessionId) {
 }
 
 /// The request that renews a session. One that would be replaced is kept through outages, which loses less.
-fn renewal(session: SessionId, is_replaced: bool) -> ClusterRequest {
-    match is_replaced {
+fn renewal(cluster: &Cluster, session: SessionId, is_replaced: bool) -> ClusterRequest {
+    match is_replaced && cluster.options().keeps_session {
         true => ClusterRequest::KeepSession { session },
         false => ClusterRequest::RenewSession { session },
     }
@@ -241,7 +241,7 @@ async fn renew(cluster: Cluster, session: SessionId, interval: Duration, state: 
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         timer.tick().await;
-        let request = renewal(session, state.borrow().is_replaced);
+        let request = renewal(&cluster, session, state.borrow().is_replaced);
         match cluster.ask_within(&request, interval).await {
             Ok(reply) => {
                 let dedup = if let ClusterReply::DedupSession { mode, .. } = reply { mode } else { DedupMode::Off };

@@ -113,7 +113,8 @@ fn size_of(range: Option<&proto::CapacityRange>) -> Result<u64> {
 
 impl Controller {
     pub async fn start(settings: Settings, client: &str) -> anyhow::Result<Arc<Self>> {
-        let options = ClientOptions { timeout: Duration::from_secs(30), ..ClientOptions::default() };
+        let options =
+            ClientOptions { timeout: Duration::from_secs(30), keeps_session: false, ..ClientOptions::default() };
         let cluster = Cluster::new(settings.hosts, ClusterKey::watch(&settings.key)?, Role::Client, client, options);
         let fs = Filesystem::mount(&cluster, &settings.filesystem, client).await;
         let fs = fs.with_context(|| format!("filesystem '{}'", settings.filesystem))?;

@@ -56,6 +56,8 @@ create restored 32 'content_source {snapshot {id: "first:a"}}'; diff <(facts clo
 for _ in 1 2; do csi Controller/DeleteSnapshot Id Empty 'id: "first:a"'; done
 refused 'status: 5' create late 32 'content_source {snapshot {id: "first:a"}}'
 delete clone; delete restored; is_empty() { test -z "$(find $V -mindepth 1 ! -name .trash)"; }; within 60 is_empty
+# No snapshot would wait for the controllers that were killed.
+refused 'silent node' fb fs forget-node demo csi@c1
 within 20 says 'no limits' fb fs quota list demo"#,
     );
 }

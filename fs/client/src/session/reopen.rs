@@ -25,7 +25,7 @@ impl Filesystem {
     /// filesystem was deleted or restored meanwhile.
     pub async fn reopen_ended_sessions(&self, client: &str) -> Result<(), ClientError> {
         let restored = self.last_restore().await?;
-        self.cluster().ask(&super::renewal(self.session(), true)).await?;
+        self.cluster().ask(&super::renewal(self.cluster(), self.session(), true)).await?;
         self.start_reopening(client.to_owned(), restored);
         Ok(())
     }
