@@ -340,12 +340,12 @@ impl Exports {
         versions.iter().all(|it| it.scope.is_copy && it.blake3 == blake3).then(|| blake3.to_hex().to_string())
     }
 
-    /// Returns the size that a delivered file had, if it is now shorter than any delivery has written it.
+    /// Returns the size that a delivered file had, if no delivery has written it with `size_bytes`.
     #[must_use]
-    pub fn size_before_cut(&self, key: &str, etag: &str, size_bytes: u64) -> Option<u64> {
+    pub fn other_listed_size(&self, key: &str, etag: &str, size_bytes: u64) -> Option<u64> {
         let versions = self.versions(key, etag);
         let listed = versions.iter().find(|it| !it.is_earlier)?;
-        versions.iter().all(|it| it.size_bytes > size_bytes).then_some(listed.size_bytes)
+        versions.iter().all(|it| it.size_bytes != size_bytes).then_some(listed.size_bytes)
     }
 
     /// Returns the [`FileEntry::blocks`] of a file with this [hash](Self::blake3). Empty if none are recorded.

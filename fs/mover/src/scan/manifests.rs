@@ -169,10 +169,10 @@ impl Scan<'_> {
         }
     }
 
-    /// Fails if a delivered file has lost its end.
+    /// Fails if a delivered file has another size now.
     pub(super) fn need_whole(&self, object: &ObjectMeta) -> Result<(), TierError> {
         let ObjectMeta { key, etag, size_bytes, .. } = object;
-        match self.exports.size_before_cut(key, etag, *size_bytes) {
+        match self.exports.other_listed_size(key, etag, *size_bytes) {
             Some(listed) if !self.request.filter.ignores_deliveries() => {
                 Err(self.incomplete(key, &format!("has {size_bytes} bytes, and had {listed} in its delivery")))
             }

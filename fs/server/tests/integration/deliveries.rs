@@ -141,12 +141,12 @@ async fn files_that_the_last_delivery_lacks_are_not_staged() {
     assert!(error.contains("out/2 is missing from its delivery"), "{error}");
     assert_eq!(world.staged("out/", &["2"]).await.unwrap(), ["1", "README"]);
 
-    world.mock.put("out/2", "");
-    for source in ["out/", "out/2"] {
+    for (data, source) in [("", "out/"), ("", "out/2"), ("second and more", "out/")] {
+        world.mock.put("out/2", data);
         let error = world.staged(source, &[]).await.unwrap_err().to_string();
-        assert!(error.contains("out/2 has 0 bytes, and had 6"), "{error}");
+        assert!(error.contains(&format!("out/2 has {} bytes, and had 6", data.len())), "{error}");
     }
-    world.mock.put("out/2", "edited by its owner");
+    world.mock.put("out/2", "edited");
     assert_eq!(world.staged("out/", &[]).await.unwrap(), ["1", "2", "README"]);
 
     let empty = world.results("empty", &[]).await;
