@@ -1,6 +1,6 @@
 //! Keeps the directory of a workspace as closed as `forebay workspace share` has left it.
 //!
-//! `cp -a`, `rsync -a` and `tar` give their target the group, the mode and the ACL of their source, and fail if they may
+//! `cp -a`, `rsync -a` and `tar` give their target the group, the mode and the ACLs of their source, and fail if they may
 //! not. So such a change succeeds, but only what it takes away has an effect.
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use forebay_wire::xattr;
 use crate::fuse::{Ops, Outcome};
 
 const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 
 impl Ops {
     /// Returns an attribute's value, which is empty if the inode lacks it.
@@ -40,10 +41,26 @@ impl Ops {
         Ok(set)
     }
 
-    /// Returns the value to set in place of an attribute's `wanted` one, if that is the ACL of a workspace.
+    /// Returns the value to set in place of an attribute's `wanted` one, if that is an ACL of a workspace. An empty one
+    /// stands for a removal.
     pub(super) async fn closed_acl(&self, ino: InodeId, name: &[u8], wanted: &[u8]) -> Outcome<Option<Bytes>> {
-        let found = if name == ACCESS_ACL { self.as_workspace(ino).await? } else { None };
-        let Some(now) = found else { return Ok(None) };
-        Ok(Some(narrowed_acl(now.mode, &self.value_of(ino, ACCESS_ACL).await?, wanted)?))
+        let found = if name == ACCESS_ACL || name == DEFAULT_ACL { self.as_workspace(ino).await? } else { None };
+        let Some(attr) = found else { return Ok(None) };
+        let now = self.value_of(ino, name).await?;
+        if name == DEFAULT_ACL && wanted.is_empty() {
+            // Without it, only the umask would limit new files.
+            return Ok((!now.is_empty()).then_some(now));
+        }
+        let mode = if name == ACCESS_ACL { attr.mode } else { default_mode(&now) };
+        Ok(Some(narrowed_acl(mode, &now, wanted)?))
+    }
+}
+
+/// The most that a default ACL gives to new entries, as a mode. Its last two entries are those of the mask or the group,
+/// and of others. Without one, this is what the usual umask leaves.
+fn default_mode(acl: &[u8]) -> u16 {
+    match acl.as_rchunks::<8>().1 {
+        [.., group, other] => 0o700 | u16::from(group[2]) << 3 | u16::from(other[2]),
+        _ => 0o755,
     }
 }

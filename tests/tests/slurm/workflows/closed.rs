@@ -45,6 +45,11 @@ cp -a open/. $w; refused denied as_user bob cat $w/f
 alice forebay workspace share copied --user bob
 for copy in "cp -a open/. $w" "rsync -a open/ $w"; do alice $copy; same "$(stat -c %a $w)" 750; done
 within 10 as_user bob cat $w/f
+alice sh -ec 'umask 022; mkdir wide bobs; setfacl -d -m g::rwx,o::rwx wide; setfacl -d -m u:bob:rwx bobs'
+for from in wide bobs open; do
+    alice sh -ec "umask 0; cp -a $from/. $w; echo later >$w/$from"
+    says '^default:user:bob:r-x' getfacl -p $w; refused denied as_user bob sh -c "echo bob >>$w/$from"
+done
 alice setfacl -x u:bob $w; refused denied as_user bob cat $w/f
 "#;
 
