@@ -176,6 +176,12 @@ impl Checker<'_> {
                 let unused = self.performer.unused_saves(&place, &submitter.user).await;
                 report.warnings.extend(unused.map(|warning| self.placed(&uri, warning)));
             }
+            // A run that has a generation no longer reads its origin.
+            let is_first_run = !is_fixed(&output.destination) || matches!(listed.as_deref(), Ok([]));
+            if let Some(origin) = checkpoint.origin.as_ref().filter(|origin| is_first_run && is_fixed(origin)) {
+                let found = async { self.performer.origin(&submitter.resolve(origin)?, &submitter.user).await };
+                report.problems.extend(found.await.err().map(|problem| self.placed(&origin.to_string(), problem)));
+            }
             let problem = listed.map_or_else(Some, |all| {
                 wanted.filter(|&from| all.iter().all(|it| it.number != from)).map(|from| no_generation(&uri, from))
             });

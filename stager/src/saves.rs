@@ -55,7 +55,7 @@ const TEXTS: &str = "*.txt,*.csv,*.tsv,*.jsonl";
 const DRAFTS: &str = "*.tmp,*.part,*.partial,.tmp*,tmp";
 /// The words before the number of a plain program's step.
 const STEP_WORDS: [&str; 6] = ["step", "epoch", "iter", "iteration", "checkpoint", "ckpt"];
-/// A job that has ended was not between two files of a step, if it had left the first one for this long.
+/// A program that leaves a file alone for this long is not in a save, nor dying of one.
 const SETTLED_S: i64 = 60;
 
 /// A list of patterns, as in `exclude=`.
@@ -100,6 +100,9 @@ pub struct Entry {
     pub ctime: Timestamp,
     /// Whether it has been truncated.
     pub is_rewritten: bool,
+    pub size_bytes: u64,
+    /// Whether its format shows that it is whole.
+    pub is_verified: bool,
     /// What is wrong with it.
     pub flaw: Option<Flaw>,
 }
@@ -135,6 +138,10 @@ pub struct OnlyFile {
     /// Its path without digits.
     shape: String,
     btime: Timestamp,
+    /// That of the last one that was not in doubt.
+    size_bytes: u64,
+    /// The time and size of a smaller one since then. Any later save shows that the program has survived it.
+    smaller: Option<(Timestamp, u64)>,
 }
 
 /// What the judgement depends on beside the files.
@@ -148,6 +155,8 @@ pub struct Context<'a> {
     pub now: Timestamp,
     /// When the job last asked for a generation. It then relies on getting that one back after half a save.
     pub asked_at: Option<Timestamp>,
+    /// When its newest generation was taken or restored.
+    pub published_at: Option<Timestamp>,
     /// [`Verdict::only_file`] of the judgement before.
     pub only_file: Option<&'a OnlyFile>,
 }
@@ -218,6 +227,11 @@ enum Found {
     Unmarked,
     /// It has no such file.
     Markless,
+}
+
+/// The sizes of whole saves differ by a few digits.
+fn has_shrunk(size_bytes: u64, before_bytes: u64) -> bool {
+    before_bytes.saturating_sub(size_bytes) > 64 || (size_bytes == 0 && before_bytes > 0)
 }
 
 /// Judges a directory.
@@ -450,10 +464,21 @@ impl Tree<'_> {
         };
         verdict.flawed = entries.iter().enumerate().filter(is_dropped).map(|(_, it)| it.path.clone()).collect();
         let flawed = files.iter().find_map(|at| entries[*at].flawed());
+        let mut shrunk = None;
         if let [only] = files[..] {
-            let (shape, btime) = (entries[only].path.replace(|c: char| c.is_ascii_digit(), ""), entries[only].btime);
+            let Entry { ref path, btime, mtime, size_bytes, flaw, .. } = entries[only];
+            let shape = path.replace(|c: char| c.is_ascii_digit(), "");
             let first = self.context.only_file.filter(|first| first.shape == shape).cloned();
-            verdict.only_file = first.or(Some(OnlyFile { shape, btime }));
+            let first = verdict.only_file.insert(first.unwrap_or(OnlyFile { shape, btime, size_bytes, smaller: None }));
+            if let Some((_, survived_bytes)) = first.smaller.take_if(|(at, _)| *at < mtime) {
+                first.size_bytes = survived_bytes;
+            }
+            shrunk = self.shrunk(&entries[only], first.size_bytes);
+            if flaw.is_none() && shrunk.is_none() {
+                (first.size_bytes, first.smaller) = (size_bytes, None);
+            } else if flaw.is_none() {
+                first.smaller = (self.context.occasion == Occasion::Periodic).then_some((mtime, size_bytes));
+            }
         }
         let unproven = |reason: &str| Some((Defect::Unproven, reason.to_owned()));
         let defect = match (self.context.marker, &files[..]) {
@@ -464,6 +489,7 @@ impl Tree<'_> {
             (_, [only]) if entries[*only].flaw == Some(Flaw::Short) => flawed.map(|reason| (Defect::Cut, reason)),
             _ if flawed.is_some() => flawed.map(|reason| (Defect::Doubtful, reason)),
             _ if self.is_vouched_for() => None,
+            _ if shrunk.is_some() => shrunk,
             (_, [only]) if self.is_whole_alone(&entries[*only], &verdict) => None,
             (_, [_]) => unproven("its only file may be half of its first save: give marker="),
             _ => {
@@ -478,6 +504,23 @@ impl Tree<'_> {
             None => verdict.whole = files,
         }
         verdict
+    }
+
+    /// A program that dies in a save often closes its file, which is then only smaller than that of the save before.
+    fn shrunk(&self, file: &Entry, before_bytes: u64) -> Option<(Defect, String)> {
+        let Context { occasion, now, asked_at, published_at, .. } = self.context;
+        let (alive_at, defect) = if occasion == Occasion::Periodic {
+            (Some(now), Defect::Unproven)
+        } else {
+            (published_at, Defect::Doubtful)
+        };
+        let is_proven = file.is_verified
+            || self.is_vouched_for()
+            || asked_at.is_some_and(|asked| file.mtime <= asked)
+            || alive_at.is_some_and(|alive| alive.secs - file.mtime.secs >= SETTLED_S);
+        let reason =
+            || format!("{} has only {} bytes, and the save before had {before_bytes}", file.path, file.size_bytes);
+        (!is_proven && has_shrunk(file.size_bytes, before_bytes)).then(|| (defect, reason()))
     }
 
     fn is_whole_alone(&self, file: &Entry, verdict: &Verdict) -> bool {
@@ -502,19 +545,30 @@ impl Tree<'_> {
         if steps.len() < 2 || steps.values().flatten().any(|(at, _)| entries[*at].is_rewritten) {
             return false;
         }
-        let (newest, mut before) = (steps.keys().next_back().copied(), BTreeSet::<(&str, &str)>::new());
+        // The names of the step before, and those that all earlier steps have.
+        let (mut before, mut usual) = (BTreeSet::new(), None::<BTreeSet<(&str, &str)>>);
+        let (newest, mut sizes) = (steps.keys().next_back().copied(), HashMap::<(&str, &str), u64>::new());
         for (&number, parts) in &steps {
-            let names: BTreeSet<_> = parts.iter().map(|(_, step)| step.around).collect();
-            let is_success = self.context.occasion == Occasion::Success;
-            // The last step of a run may have other names, but not just a part of those that all steps have had.
-            let lacks_a_file = !names.is_superset(&before) && (!is_success || names.is_subset(&before));
+            let mut names: BTreeSet<_> = parts.iter().map(|(_, step)| step.around).collect();
+            let is_part = usual.as_ref().is_some_and(|usual| names.is_subset(usual) && names != *usual);
+            let lack = match self.context.occasion {
+                _ if names.is_superset(&before) => None,
+                Occasion::Ended if is_part => Some(Defect::Doubtful),
+                // The last step of a run may have other names.
+                Occasion::Success if !is_part => None,
+                _ => Some(Defect::Unproven),
+            };
             let flawed = parts.iter().map(|(at, _)| &entries[*at]).find(|it| it.flaw.is_some());
             let defect = match flawed {
                 Some(it) if it.flaw == Some(Flaw::Open) => it.flawed().map(|reason| (Defect::Unproven, reason)),
                 Some(it) => it.flawed().map(|reason| (Defect::Cut, reason)),
-                None => (Some(number) == newest && lacks_a_file)
-                    .then(|| (Defect::Unproven, format!("step {number} lacks a file of the step before it"))),
+                None if Some(number) != newest => None,
+                None => {
+                    let lack = lack.map(|defect| (defect, format!("step {number} lacks a file of the step before it")));
+                    lack.max(parts.iter().find_map(|(at, step)| self.shrunk(&entries[*at], *sizes.get(&step.around)?)))
+                }
             };
+            sizes.extend(parts.iter().map(|(at, step)| (step.around, entries[*at].size_bytes)));
             match defect {
                 None => verdict.whole.extend(parts.iter().map(|(at, _)| at)),
                 Some((defect, reason)) => {
@@ -524,9 +578,9 @@ impl Tree<'_> {
                     }
                 }
             }
-            let is_first = Some(&number) == steps.keys().next();
-            before = if is_success && !is_first { &names & &before } else { names };
-            before.retain(|(start, end)| !start.contains("best") && !end.contains("best"));
+            names.retain(|(start, end)| !start.contains("best") && !end.contains("best"));
+            usual = Some(usual.map_or_else(|| names.clone(), |usual| &usual & &names));
+            before = names;
         }
         verdict.flawed.extend(others.iter().filter(|it| it.flaw.is_some()).map(|it| it.path.clone()));
         true

@@ -123,6 +123,8 @@ fn plain_files_count_only_if_something_shows_that_they_are_whole() {
             (Periodic, "model optimizer model optimizer", "Unproven: stop"),
             (Periodic, "ckpt-0 ckpt-1 ckpt-0", "Unproven: stop"),
             (Periodic, "step-1/a step-1/b step-2/a", "step-1 Unproven:step-2"),
+            (Ended, "step-1/a step-1/b step-2/a", "step-1 Doubtful:step-2"),
+            (Ended, "step-1/a step-1/b step-2/c", "step-1 Unproven:step-2"),
             (Ended, "config step-1.pt step-2.pt step-3.pt<", "step-1.pt step-2.pt Cut:step-3.pt"),
             (Ended, "model model.tmp!", "model without:model.tmp"),
             (Ended, "step_3/model", "Unproven: stop"),
@@ -160,5 +162,31 @@ fn an_only_file_counts_once_it_has_replaced_another() {
         let verdict = judge(&written(steps), context);
         assert_eq!(!verdict.whole.is_empty(), is_whole, "{steps}");
         only_file = verdict.only_file;
+    }
+}
+
+#[test]
+fn a_plain_save_that_has_shrunk_counts_only_if_its_program_has_lived_on() {
+    use Occasion::{Asked, Ended, Periodic, Success};
+    let cases = [
+        (Ended, 1_000, false, 100, Some(Defect::Doubtful)),
+        (Ended, 1_000, true, 0, None),
+        (Ended, 99_990, false, 0, None),
+        (Periodic, 1_000, false, 30, Some(Defect::Unproven)),
+        (Periodic, 1_000, false, 100, None),
+        (Success, 1_000, false, 0, None),
+    ];
+    for (first, both) in [("state", "state state"), ("step-1", "step-1 step-2")] {
+        let sized =
+            |steps| written(steps).into_iter().map(|it| Entry { size_bytes: 100_000, ..it }).collect::<Vec<_>>();
+        let only_file = judge(&sized(first), Context { occasion: Asked, ..Context::default() }).only_file;
+        for (occasion, size_bytes, is_verified, secs, defect) in cases {
+            let (mut entries, now) = (sized(both), Timestamp { secs, nanos: 0 });
+            let last = entries.last_mut().unwrap();
+            (last.size_bytes, last.is_verified) = (size_bytes, is_verified);
+            let verdict =
+                judge(&entries, Context { occasion, now, only_file: only_file.as_ref(), ..Context::default() });
+            assert_eq!(verdict.unfinished.first().map(|it| it.defect), defect, "{both} {occasion:?} {size_bytes}");
+        }
     }
 }

@@ -112,14 +112,22 @@ impl Checkpoints {
         }
     }
 
-    /// Notes that a thread closes a descriptor that can write. Without a known writer, the last close decides.
-    pub fn closed(&self, handle: Handle, (thread, uid): (u32, u32)) {
+    /// Notes that a thread closes a descriptor that can write. Without a known writer, the last close decides. The opener's death
+    /// counts too, as when a shell is killed between two commands that write to the file.
+    pub fn closed(&self, handle: Handle, (thread, uid): (u32, u32), is_opener: impl FnOnce() -> bool) {
         let jobs = self.jobs_of(uid);
-        if !jobs.is_empty()
-            && self.writer(handle).is_none_or(|(last, process)| last == thread || process == process_of(thread))
-        {
-            let affected = if forebay_fuse::session::is_failing(thread) { jobs } else { Vec::new() };
-            self.state().files.entry(handle.0).or_default().set_affected(handle.0, affected);
+        if jobs.is_empty() {
+            return;
+        }
+        let is_writer =
+            self.writer(handle).is_none_or(|(last, process)| last == thread || process == process_of(thread));
+        let has_died = (is_writer || is_opener()) && forebay_fuse::session::is_failing(thread);
+        if is_writer || has_died {
+            self.state()
+                .files
+                .entry(handle.0)
+                .or_default()
+                .set_affected(handle.0, if has_died { jobs } else { Vec::new() });
         }
     }
 

@@ -163,6 +163,8 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         }
         line => format!("{} out {}", record.key, line.flatten().unwrap_or(index)),
     };
+    // Size alone does not prove the save of a program that has died, so it must not displace the last good one.
+    let is_unproven = record.rest(output).is_some_and(|rest| rest.occasion == Occasion::Ended && rest.marker.is_none());
     // A program that has succeeded may have added results since its last marker.
     let (marker, last_of) = match record.rest(output) {
         Some(rest) if rest.occasion == Occasion::Success => {
@@ -170,6 +172,11 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         }
         rest => (rest.and_then(|rest| rest.marker), None),
     };
+    let meets_copy =
+        record.outputs.iter().any(|it| it.copy.is_some() && super::datasets::overlap(&it.uri, &output.uri));
+    // By this the mover knows that a file which has shrunk must not replace its copy.
+    let has_failed = meets_copy && output.copy.is_none() && record.stage_out.failed_round == Some(record.round);
+    let outcome = if has_failed { ", unsuccessful" } else { "" };
     Some(Work::Export(Box::new(Export {
         files: files_of(record, output, policy),
         clone: output.copy.as_ref().map(|copy| copy.serial),
@@ -177,11 +184,11 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         conflict: if is_overtaken { Conflict::Fail } else { output.conflict },
         attempt: record.attempt,
         marker: marker.unwrap_or_else(|| output.marker.clone()),
-        label: format!("{}/{job} attempt {}", record.key.cluster, record.attempt),
+        label: format!("{}/{job} attempt {}{outcome}", record.key.cluster, record.attempt),
         id,
         tag: format!("job-{job}"),
-        meets_copy: record.outputs.iter().any(|it| it.copy.is_some() && super::datasets::overlap(&it.uri, &output.uri)),
-        keep: output.checkpoint.as_ref().map(|it| it.keep),
+        meets_copy,
+        keep: output.checkpoint.as_ref().map(|it| it.keep.saturating_add(is_unproven.into())),
         last_of,
     })))
 }

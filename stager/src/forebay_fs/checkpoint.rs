@@ -52,15 +52,18 @@ impl Subject<'_> {
         .await?;
         survey.inspect(fs).await?;
         marker.iter().for_each(|marker| survey.add_markers(marker));
-        let asked_at = self.hot.filter(|_| *has_asked).map(|hot| hot.btime);
+        let published_at = self.hot.map(|hot| hot.btime);
+        let asked_at = published_at.filter(|_| *has_asked);
         let key = format!("trusted.forebay-only-{}", place_name(&self.rest.uri));
         let known: Option<OnlyFile> = match fs.getxattr(&ROOT, self.clones, key.as_bytes()).await {
             Err(ClientError::Posix(Errno::NoData)) => None,
             json => serde_json::from_slice(&json?).unwrap_or_default(),
         };
         let (marker, only_file) = (marker.as_deref(), known.as_ref());
-        let verdict =
-            judge(&survey.entries, Context { occasion: *occasion, marker, now: wall_clock(), asked_at, only_file });
+        let verdict = judge(
+            &survey.entries,
+            Context { occasion: *occasion, marker, now: wall_clock(), asked_at, published_at, only_file },
+        );
         if verdict.only_file != known {
             let json = serde_json::to_vec(&verdict.only_file).unwrap_or_default();
             fs.setxattr(&ROOT, self.clones, key.as_bytes(), &json, XattrWhen::Always).await?;

@@ -78,12 +78,22 @@ impl Survey {
     }
 
     fn add(&mut self, path: String, parent: usize, attr: Attr) -> usize {
-        let Attr { btime, mtime, ctime, .. } = attr;
+        let Attr { btime, mtime, ctime, size: size_bytes, .. } = attr;
         let (is_directory, is_rewritten) = (attr.kind == FileKind::Directory, attr.truncations > 0);
         if !is_directory {
             (self.files, self.bytes) = (self.files + 1, self.bytes.saturating_add(attr.size));
         }
-        self.entries.push(Entry { path, parent, is_directory, btime, mtime, ctime, is_rewritten, flaw: None });
+        self.entries.push(Entry {
+            path,
+            parent,
+            is_directory,
+            btime,
+            mtime,
+            ctime,
+            is_rewritten,
+            size_bytes,
+            ..Entry::default()
+        });
         self.attrs.push(attr);
         self.entries.len() - 1
     }
@@ -102,25 +112,28 @@ impl Survey {
     pub async fn inspect(&mut self, fs: &Filesystem) -> Result<(), ClientError> {
         for (entry, attr) in self.entries.iter_mut().zip(&self.attrs) {
             if !entry.is_directory {
-                entry.flaw = unless_gone(flaw_of(fs, &entry.path, attr).await)?.flatten().or(entry.flaw);
+                entry.flaw = unless_gone(flaw_of(fs, entry, attr).await)?.flatten().or(entry.flaw);
             }
         }
         Ok(())
     }
 }
 
-async fn flaw_of(fs: &Filesystem, path: &str, file: &Attr) -> Result<Option<Flaw>, ClientError> {
+async fn flaw_of(fs: &Filesystem, entry: &mut Entry, file: &Attr) -> Result<Option<Flaw>, ClientError> {
     if is_cut(fs, file).await? || fs.is_incomplete(file).await? {
         return Ok(Some(Flaw::Short));
     }
     // A program that fails in a save closes its file like one that succeeds.
-    if torch::SUFFIXES.iter().any(|suffix| path.ends_with(suffix)) && fs.read(file.ino, 0, 4).await? == torch::START {
+    if torch::SUFFIXES.iter().any(|suffix| entry.path.ends_with(suffix))
+        && fs.read(file.ino, 0, 4).await? == torch::START
+    {
         let tail = fs.read(file.ino, file.size.saturating_sub(torch::TAIL_BYTES.into()), torch::TAIL_BYTES).await?;
         let is_cut = match torch::end_of(&tail) {
             End::Cut => true,
             End::Whole => false,
             End::Lacks { storage, head_bytes } => torch::needs(&fs.read(file.ino, 0, head_bytes).await?, storage),
         };
+        entry.is_verified = !is_cut;
         return Ok(is_cut.then_some(Flaw::Short));
     }
     Ok(is_abandoned(fs, file).await?.then_some(Flaw::Abandoned))

@@ -156,6 +156,11 @@ impl Performer {
         if let Some(left) = left {
             let mut saves = left.unfinished;
             saves.retain(|it| it.defect > Defect::Unproven);
+            // A plain step that is in doubt has no copy in any generation.
+            for step in saves.iter_mut().filter(|it| left.is_plain && !it.is_in_place && it.defect == Defect::Doubtful)
+            {
+                (moved, step.defect) = (Some(self.set_aside(to, &step.path, &step.reason).await), Defect::Cut);
+            }
             let has_nothing =
                 left.whole.is_empty() && !saves.is_empty() && saves.iter().all(|it| it.defect == Defect::Cut);
             if candidates.is_empty() || !(has_nothing || saves.iter().any(|it| it.path.is_empty())) {
@@ -164,6 +169,7 @@ impl Performer {
                 if mended.is_none() {
                     trees.mend(None, to, &saves).await.map_err(reading)?;
                 }
+                warnings.extend(moved.take());
                 if let Some(save) = saves.first().filter(|_| left.whole.is_empty()) {
                     let text = format!("the job finds no whole save, because {}", save.reason);
                     warnings.push(user_problem(START, text, "check that it starts as you expect"));
@@ -173,7 +179,7 @@ impl Performer {
                 }
                 candidates = Vec::new();
             } else if let Some(save) = saves.iter().find(|it| it.defect == Defect::Doubtful) {
-                moved = Some(self.set_aside(to, &save.reason).await);
+                moved = Some(self.set_aside(to, "", &save.reason).await);
             }
         }
         if let Some(origin) = restore.origin.as_ref().filter(|_| is_first_run) {
@@ -194,19 +200,19 @@ impl Performer {
         }
     }
 
-    /// Keeps a copy of a directory that may have a whole save, before a generation replaces it. Returns the warning.
-    async fn set_aside(&self, to: Placement<'_>, reason: &str) -> Problem {
+    /// Keeps a copy of a path in the directory that may be a whole save, before it is replaced or removed. Returns the warning.
+    async fn set_aside(&self, to: Placement<'_>, below: &str, reason: &str) -> Problem {
         let (trees, path) = (self.fs.trees(), &format!("{}.before-requeue", name::trim(to.path)));
         let copy = async {
-            let directory = trees.directory(&name::join(to.base, name::trim(to.path))).await?;
-            trees.place(directory, Placement { path, ..to }).await
+            let save = trees.directory(&name::join(to.base, &name::join(to.path, below))).await?;
+            trees.place(save, Placement { path: &name::join(path, below), ..to }).await
         };
         // A full scratch must not keep the job from its generation.
         let remedy = match copy.await {
             Ok(()) => format!("what the last attempt has left is in {path} of the scratch"),
             Err(error) => format!("what the last attempt has left could not be kept: {error}"),
         };
-        user_problem(START, format!("the job goes back to a generation, because {reason}"), remedy)
+        user_problem(START, format!("the job goes back to an earlier save, because {reason}"), remedy)
     }
 
     /// Removes a known trainer's unfinished steps from a restored directory. A script that exits with 0 publishes those.
@@ -220,7 +226,22 @@ impl Performer {
         }
     }
 
-    /// Starts a run from a generation of another, or from files that are no generation. Returns the warnings.
+    /// Finds what `from=URL` names: a place and its generations, or files that are no generation.
+    pub async fn origin(&self, origin: &str, user: &TierUser) -> Result<(String, Vec<Generation>), Problem> {
+        let origin = &self.with_generation(origin, user).await?;
+        let (above, last) = name::split(name::trim(origin));
+        let number = last.strip_prefix("gen-").and_then(|number| number.parse().ok());
+        let place = if number.is_some() { above } else { origin };
+        let mut candidates = self.generations(place, user).await?;
+        candidates.retain(|it| number.is_none_or(|number| it.number == number));
+        if candidates.is_empty() {
+            number.map_or(Ok(()), |number| Err(no_generation(place, number)))?;
+            self.probe(place, user.clone(), Default::default(), false).await?;
+        }
+        Ok((place.to_owned(), candidates))
+    }
+
+    /// Starts a run from its [origin](Self::origin). Returns the warnings.
     async fn start_from(
         &self,
         view: &str,
@@ -228,19 +249,10 @@ impl Performer {
         to: Placement<'_>,
         stop: &Stop,
     ) -> Result<Vec<Problem>, Problem> {
-        let origin = &self.with_generation(origin, to.user).await?;
-        let (above, last) = name::split(name::trim(origin));
-        let number = last.strip_prefix("gen-").and_then(|number| number.parse().ok());
-        let place = if number.is_some() { above } else { origin };
-        let mut candidates = self.generations(place, to.user).await?;
-        candidates.retain(|it| number.is_none_or(|number| it.number == number));
-        match (self.restore_first(view, place, candidates, (to, &[]), stop).await?, number) {
-            ((Some(_), warnings), _) => Ok(warnings),
-            (_, Some(number)) => Err(no_generation(place, number)),
-            _ => {
-                self.probe(origin, to.user.clone(), Default::default(), false).await?;
-                self.copy_in(origin, to, stop).await.map(|()| Vec::new())
-            }
+        let (place, candidates) = self.origin(origin, to.user).await?;
+        match self.restore_first(view, &place, candidates, (to, &[]), stop).await? {
+            (Some(_), warnings) => Ok(warnings),
+            (None, _) => self.copy_in(&place, to, stop).await.map(|()| Vec::new()),
         }
     }
 

@@ -474,7 +474,9 @@ impl forebay_fuse::Filesystem for Front {
         }
         self.ops.kernel.sizes.closed(inode(node), at.caller().pid);
         if writes(handle) {
-            self.traffic.checkpoints.closed(handle, (at.caller().pid, at.caller().uid));
+            let caller = (at.caller().pid, at.caller().uid);
+            let is_opener = || self.ops.open_files.openers(inode(node)).contains(&(handle, Some(caller.0)));
+            self.traffic.checkpoints.closed(handle, caller, is_opener);
         }
         let unlock = pin!(self.ops.unlock_process((inode(node), handle), owner, at.caller().pid));
         // RELEASE arrives after `close` returns, so anything that other nodes must see by then is sent now.

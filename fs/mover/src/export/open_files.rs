@@ -15,8 +15,25 @@ use crate::lock;
 
 /// A job that runs again starts these over.
 const LOG_SUFFIXES: [&str; 3] = [".log", ".out", ".err"];
+/// Ends the stager's label for the last output of a job that has failed, or was killed or requeued.
+const UNSUCCESSFUL: &str = ", unsuccessful";
+/// The sizes of whole saves differ by a few digits.
+const SIZE_NOISE_BYTES: u64 = 64;
 
 impl Export<'_> {
+    /// Fails if a job that has not succeeded would replace its own copy of a file with a smaller one. A program that dies in a
+    /// save often closes its file.
+    pub(super) fn check_size(&self, shown: &str, file: &Attr, copied_bytes: Option<&u64>) -> Result<(), TierError> {
+        let has_shrunk =
+            |before: &u64| before.saturating_sub(file.size) > SIZE_NOISE_BYTES || (file.size == 0 && *before > 0);
+        let is_log = LOG_SUFFIXES.iter().any(|suffix| shown.ends_with(suffix));
+        if !self.to.label.ends_with(UNSUCCESSFUL) || is_log || !copied_bytes.is_some_and(has_shrunk) {
+            return Ok(());
+        }
+        let reason = "is smaller than its last copy, and its job has not succeeded ('forebay job retry' accepts it)";
+        Err(TierError::NotCopyable { path: shown.to_owned(), reason: reason.to_owned() })
+    }
+
     /// Whether the file's writer has not finished it.
     pub(super) async fn is_open(&self, shown: &str, file: &Attr) -> Result<bool, TierError> {
         if !file.xattrs {

@@ -4,7 +4,7 @@
 //! that follows another lists the paths that it is about to write, and the next copy knows that those objects are its own.
 //! A first one has not looked for other writers' objects, so it lists only its directories.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 
@@ -137,8 +137,11 @@ impl Export<'_> {
 
     /// The paths whose objects will be created or replaced. Another writer's object that is in the way fails the task.
     async fn paths_to_write(&self, source: &Source<'_>, own: Option<&Manifest>) -> Result<BTreeSet<String>, TierError> {
-        let delivered =
-            &own.iter().flat_map(|it| &it.files).map(|it| (&it.path[..], it.size, it.mtime)).collect::<BTreeSet<_>>();
+        let delivered = &own
+            .iter()
+            .flat_map(|it| &it.files)
+            .map(|it| (&it.path[..], (it.size, it.mtime)))
+            .collect::<BTreeMap<_, _>>();
         let (paths, cred) = (&Mutex::new(BTreeSet::new()), &cred_of(self.to.as_user.as_ref()));
         let visit = |path: String, item: Item| async move {
             let (Item::File(attr, parents), path) = (item, self.to.place(&path)) else { return Ok(()) };
@@ -148,10 +151,11 @@ impl Export<'_> {
                 .fetch_and(if attr.gid != cred.gid && readers & 0o004 == 0 { 0 } else { readers }, Ordering::Relaxed);
             let replaces = self.to.conflict == Conflict::Overwrite || lock(&self.outdated).contains(&key);
             if replaces
-                || (!delivered.contains(&(shown, attr.size, attr.mtime)) && self.is_new(&key, shown, &attr).await?)
+                || (delivered.get(shown) != Some(&(attr.size, attr.mtime)) && self.is_new(&key, shown, &attr).await?)
             {
                 lock(paths).insert(shown.to_owned());
             }
+            self.check_size(shown, &attr, delivered.get(shown).map(|(size, _)| size))?;
             if self.is_open(shown, &attr).await? {
                 Box::pin(self.check_open(&key, shown, &attr, own)).await?;
             }

@@ -143,6 +143,9 @@ pub struct StageOutRecord {
     /// Whether `$FOREBAY_OUT` was found empty after the attempt ended.
     #[serde(default)]
     pub drop_box_checked: bool,
+    /// The round in which the job has ended without success. A retry begins another, and so accepts the files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_round: Option<u32>,
     /// How many copies have been taken while the job ran.
     #[serde(default)]
     pub copies: u32,

@@ -96,6 +96,7 @@ impl Reconciler<'_> {
         let ending = self.record.run.ending.unwrap_or(Ending::Unknown);
         let has_view = self.record.view.exists;
         self.record.stage_out.drop_box_checked = false;
+        self.record.stage_out.failed_round = (ending != Ending::Success).then_some(self.record.round);
         self.record.user.discarded = None;
         let cut = failed_call(&self.record.run.paths, &self.record.marks());
         let unflushed = self.record.run.nodes.iter().find(|node| !node.detached);

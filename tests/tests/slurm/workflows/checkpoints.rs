@@ -120,6 +120,21 @@ same "$(grep -h ^found $j.log $k.log | uniq -c | xargs)" '2 found hpc_ckpt_1.ckp
 same "$(grep -h '^in ' $j.log $k.log | uniq | wc -l)" 1; test -e $(sed -n 's/^in //p' $k.log)/train.log
 "#;
 
+/// In one directory a shell dies with the step's last file open, and in the other that file is not begun.
+const A_REQUEUE_REMOVES_HALF_A_PLAIN_STEP: &str = r#"
+j=$(submit alice --requeue <<END
+#FOREBAY checkpoint work:open/ $U/open/
+#FOREBAY checkpoint work:half/ $U/half/
+cd \$FOREBAY_WORK; [ ! -e open/step-1 ] || { echo found */step-*; exit; }
+mkdir {open,half}/step-{1,2}; touch {open,half}/step-{1/a,1/b,2/a}
+bash -c 'exec >open/step-2/b; /bin/echo part; kill -9 \$\$' || until getfattr -n user.forebay.abandoned open/step-2/b; do sleep 0.2; done
+scontrol requeue \$SLURM_JOB_ID; sleep 300
+END
+)
+within 200 says Restarts=1 scontrol show job $j; hurry $j; delivers $j; says 'W-CKPT-START' cat $j.log
+same "$(grep ^found $j.log | xargs -n1 | LC_ALL=C sort | xargs)" 'found half.before-requeue/step-2 half/step-1 open/step-1'
+"#;
+
 /// Nothing shows that two plain files belong together, so they are not published, and they stay.
 const HALF_A_PLAIN_SAVE_IS_NO_GENERATION: &str = r#"
 j=$(submit alice --requeue <<END
@@ -140,7 +155,9 @@ j=$(job run '' 'save 10; forebay job checkpoint; save 20; mkdir s-30; ln -s s-30
 k=$(job run '' 'rm -f next far; ls -d * */core 2>&- | xargs; save 80; mkdir runs; echo loss >runs/events; ln -s $FOREBAY_CHECKPOINT/s-80 runs/last'); delivers $k
 ! says W-OUT-LINK forebay job status $k || fail "the link is warned of"; same "$(readlink run/gen-000003/runs/last)" ../s-80
 same "$(<$k.log)" 's-10 s-20'; same "$(ls run/gen-000003 | grep -v ^_ | xargs)" 'runs s-10 s-20 s-80'
-mkdir old; echo 5 >old/model
+mkdir old; echo 5 >old/model; install -d -m 700 -o bob closed; echo 5 >closed/model
+check() { printf '#!/bin/sh\n#FOREBAY checkpoint work:c/ %s/fork/ from=%s\n' $U $U/$1/ >check.sh; as_user alice forebay job check check.sh; }
+refused E-IN-403 check closed; refused E-CKPT-404 check run/gen-000099; says 'no problems' check old
 fork=$(job fork from=$U/run/gen-000001/ 'echo *; save 11'); again=$(job fork from=$U/run/ 'echo *'); own=$(job own from=$U/old/ 'cat model; save 6')
 look=$(printf '#FOREBAY in %s/run/gen-newest/ as=new\n#FOREBAY in %s/run/gen-newest/s-20/ as=part\ncat $FOREBAY_IN_NEW/s-80/model $FOREBAY_IN_PART/model\n' $U $U | submit alice)
 for j in $again $own $look; do delivers $j; done
@@ -172,6 +189,7 @@ delivers $j; says 'started empty' cat $j.log; ! says 'started from' cat $j.log |
 fn no_whole_save_is_lost_and_no_half_one_is_published() {
     Workflows::start(&SiteSettings::default()).run_all(&[
         ("requeue", A_REQUEUE_KEEPS_THE_DIRECTORY),
+        ("step", A_REQUEUE_REMOVES_HALF_A_PLAIN_STEP),
         ("plain", HALF_A_PLAIN_SAVE_IS_NO_GENERATION),
         ("history", EACH_SAVE_IS_JUDGED_AND_RUNS_HAVE_A_HISTORY),
         ("hidden", A_SCRIPT_THAT_HIDES_A_FAILURE_AND_A_LINK_AS_MARKER),

@@ -99,6 +99,19 @@ END
 reaches $j PARKED; same "$(<out/a)" whole; forebay job discard $j
 "#;
 
+/// The program closes its file before it fails, as Python does.
+const A_FAILED_JOB_REPLACES_NO_SAVE_WITH_A_SMALLER_ONE: &str = r#"
+j=$(submit alice <<END
+#FOREBAY checkpoint work:c/ $U/run/ keep=1
+#FOREBAY out work:d/ $U/out/ when=always
+cd \$FOREBAY_WORK; mkdir d; save() { head -c \$1 /dev/urandom | tee c/state >d/state; }
+save 9000; forebay job checkpoint --wait; forebay job out d $U/out/; save 100; exit 1
+END
+)
+reaches $j PARKED; same "$(stat -c %s run/*/state out/state | xargs)" '9000 9000'
+forebay job retry $j; reaches $j 'DONE|CLOSED'; same "$(stat -c %s run/*/state out/state | xargs)" '9000 100'
+"#;
+
 const A_NESTED_DELIVERY_WITHDRAWS_THE_OTHERS_MARKER: &str = r#"
 delivers $(submit alice <<END
 #FOREBAY scratch
@@ -190,6 +203,7 @@ fn every_kind_of_delivery_follows_the_same_rules() {
         ("cut", A_CUT_FILE_IS_NOT_DELIVERED),
         ("parked", A_PARKED_COPY_IS_NEITHER_LOST_NOR_PUT_OVER_A_NEWER_ONE),
         ("replaces", A_FAILED_JOB_REPLACES_NO_COPY_WITH_A_CUT_FILE),
+        ("smaller", A_FAILED_JOB_REPLACES_NO_SAVE_WITH_A_SMALLER_ONE),
         ("nested", A_NESTED_DELIVERY_WITHDRAWS_THE_OTHERS_MARKER),
         ("links", LINKS_WORK_OR_ARE_REPORTED),
         ("earlier", EARLIER_COPIES_NEITHER_BLOCK_NOR_PASS_UNSEEN),
