@@ -13,7 +13,6 @@ pub struct Healer<'a> {
     pub site: &'a SiteConfig,
     /// The hook's settings.
     pub settings: &'a Settings,
-    /// The job.
     pub key: &'a JobKey,
 }
 

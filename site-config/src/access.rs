@@ -46,34 +46,29 @@ pub struct TierAccess {
 }
 
 /// Returns a URL with exactly one slash at its end.
-#[must_use]
 pub fn as_directory(url: &str) -> String {
     format!("{}/", url.strip_suffix('/').unwrap_or(url))
 }
 
 impl TierAccess {
     /// Returns a user's own directory in the tier at `url`.
-    #[must_use]
     pub fn home(url: &str, user: &str) -> String {
         format!("{}users/{user}/", as_directory(url))
     }
 
     /// Returns how to open the tier at `url` to all users. It ends with the line to add.
-    #[must_use]
     pub fn how_to_share(url: &str) -> String {
         let key = toml::Value::from(url.trim_end_matches('/'));
         format!("add this line to the stager's site.toml and restart the stager: [shared_tier.{key}]")
     }
 
     /// Whether the site has decided about the whole directory at `url`.
-    #[must_use]
     pub fn covers(&self, url: &str) -> bool {
         let (directory, mut roots) = (as_directory(url), self.rules.iter().map(AccessRule::root));
         roots.any(|root| directory.starts_with(&root)) || self.shared.iter().any(|root| directory.starts_with(root))
     }
 
     /// Returns a warning if `url` is a directory tier about which the site has decided nothing.
-    #[must_use]
     pub fn warning(&self, url: &str) -> Option<String> {
         let text = "has no access rules, so only its file permissions keep users apart";
         (url.starts_with("file:") && !self.covers(url))
@@ -81,7 +76,6 @@ impl TierAccess {
     }
 
     /// Returns what users can reach in a new tier, unless the site has decided that.
-    #[must_use]
     pub fn notice(&self, url: &str) -> Option<String> {
         let (home, how) = (Self::home(url, "USER"), Self::how_to_share(url));
         let closed = format!("{url} has no access rules, so each user reaches only {home}; to share all of it, {how}");
@@ -95,7 +89,6 @@ fn is_plain(path: &str) -> bool {
 
 impl AccessRule {
     /// Returns `tier` with exactly one slash at its end.
-    #[must_use]
     pub fn root(&self) -> String {
         as_directory(&self.tier)
     }
@@ -147,7 +140,6 @@ impl Default for Remote {
 
 impl SiteConfig {
     /// Returns a client that uses the socket on the stager's host, and the network on any other, unless that is off.
-    #[must_use]
     pub fn stager_client(&self) -> StagerClient {
         let route = self.remote.enabled.then(|| Route {
             host: self.remote.host.clone(),
@@ -160,7 +152,6 @@ impl SiteConfig {
     }
 
     /// Returns who may use which parts of the cold tiers.
-    #[must_use]
     pub fn tier_access(&self) -> TierAccess {
         let shared = self.shared_tier.keys().map(|url| as_directory(url)).collect();
         TierAccess { rules: self.access.clone(), shared }

@@ -41,25 +41,21 @@ impl Default for Admin {
 
 impl Admin {
     /// Returns whether the daemon has anything to do.
-    #[must_use]
     pub fn is_on(&self) -> bool {
         !self.listen.is_empty() || !self.webhook.is_empty()
     }
 
     /// Returns the address of the API; `None` if it is off.
-    #[must_use]
     pub fn address(&self) -> Option<SocketAddr> {
         self.listen.parse().ok()
     }
 
     /// Returns the file with the webhook's URL; `None` if `webhook` is empty or the URL itself.
-    #[must_use]
     pub fn webhook_file(&self) -> Option<&Path> {
         Some(Path::new(&self.webhook)).filter(|path| path.is_absolute())
     }
 
     /// Returns a warning if `webhook` is a URL with a user, a path or a query, which may be a secret.
-    #[must_use]
     pub fn webhook_warning(&self) -> Option<String> {
         let text = "all users can read [admin] webhook in site.toml, and any secret in its URL: move the URL into a \
                     file with mode 0600, and write that file's path instead";

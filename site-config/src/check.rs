@@ -334,7 +334,6 @@ pub struct Difference {
 
 /// The settings of `config` that differ from the defaults, in alphabetical order. A list of entries is one setting.
 /// Secrets are hidden.
-#[must_use]
 pub fn differences(config: &SiteConfig) -> Vec<Difference> {
     let (known, effective) = (known(), serde_json::to_value(config).unwrap_or_default());
     let mut found = Vec::new();

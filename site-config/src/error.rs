@@ -12,7 +12,6 @@ pub enum SiteError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// The underlying error.
         reason: std::io::Error,
     },
     /// The file's content is invalid.

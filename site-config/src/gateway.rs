@@ -80,32 +80,27 @@ impl Default for S3 {
 
 impl S3 {
     /// Where the gateway listens; `None` if there is none.
-    #[must_use]
     pub fn address(&self) -> Option<SocketAddr> {
         self.listen.parse().ok()
     }
 
     /// The filesystem and the directory of `new_buckets`, without slashes at their ends.
-    #[must_use]
     pub fn place_of_new_buckets(&self) -> Option<(&str, &str)> {
         let place = self.new_buckets.trim_end_matches('/');
         (!self.new_buckets.is_empty()).then(|| place.split_once('/').unwrap_or((place, "")))
     }
 
     /// `umask` as a number; `None` if it is invalid.
-    #[must_use]
     pub fn umask_bits(&self) -> Option<u16> {
         u16::from_str_radix(&self.umask, 8).ok().filter(|bits| *bits <= 0o077)
     }
 
     /// `user_keys` in seconds; `None` if users cannot create keys.
-    #[must_use]
     pub fn user_key_lifetime_s(&self) -> Option<u64> {
         forebay_directive::parse_duration_s(&self.user_keys).ok().filter(|seconds| *seconds > 0)
     }
 
     /// The first key that cannot work, with the cause and the remedy.
-    #[must_use]
     pub fn impossible(&self) -> Option<(&'static str, &'static str, &'static str)> {
         Some(match self.place_of_new_buckets() {
             _ if !self.listen.is_empty() && self.address().is_none() => {
@@ -211,13 +206,11 @@ impl Default for Share {
 
 impl Share {
     /// Whether it is served over any version of NFS.
-    #[must_use]
     pub fn has_nfs(&self) -> bool {
         self.protocols.iter().any(|protocol| *protocol != Protocol::Smb)
     }
 
     /// Whether it is served over SMB.
-    #[must_use]
     pub fn has_smb(&self) -> bool {
         self.protocols.contains(&Protocol::Smb)
     }

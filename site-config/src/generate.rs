@@ -25,7 +25,6 @@ pub use systemd::{Unit, block_unit, gateway_units, systemd};
 const SEPARATE_TIMEOUTS: SlurmVersion = SlurmVersion::Release(25, 5);
 
 /// The lines of `slurm.conf` that Forebay needs, for Slurm `version` ([`SlurmVersion::Auto`] counts as the oldest).
-#[must_use]
 pub fn slurm_conf(config: &SiteConfig, version: SlurmVersion) -> String {
     let version = version.max(SlurmVersion::OLDEST);
     let libexec = config.paths.libexec.display();
@@ -65,7 +64,6 @@ JobCompLoc={libexec}/epilog
 }
 
 /// The contents of `burst_buffer.conf`, for jobs with `gate=bb`.
-#[must_use]
 pub fn burst_buffer_conf() -> String {
     let directive = forebay_directive::mark::BURST_BUFFER.trim_start_matches('#');
     format!(
@@ -81,7 +79,6 @@ StageOutTimeout=2073600
 }
 
 /// The line of `plugstack.conf` that loads the SPANK plugin.
-#[must_use]
 pub fn plugstack(config: &SiteConfig) -> String {
     let mut arguments = format!("bypass_library={}", config.bypass.library.display());
     if config.bypass.preload {

@@ -45,14 +45,12 @@ impl Default for Breaker {
 
 impl SiteConfig {
     /// The source of a compute node's mount, as in `st1:7440,st2:7440/scratch`.
-    #[must_use]
     pub fn mount_source(&self) -> String {
         let hosts: Vec<String> = self.storage.hosts.iter().map(ToString::to_string).collect();
         format!("{}/{}", hosts.join(","), self.storage.filesystem)
     }
 
     /// The options of a compute node's mount, separated by commas.
-    #[must_use]
     pub fn mount_options(&self) -> String {
         let (key, socket) = (self.storage.key_file.display(), self.socket.node.display());
         let datasets = match &self.bypass.dataset_mount {

@@ -31,7 +31,6 @@ impl IoLimit {
 
 impl crate::SiteConfig {
     /// The limits of a job in this partition: those of the first entry that names it, or names none.
-    #[must_use]
     pub fn io_limit_of(&self, partition: &str) -> Option<&IoLimit> {
         let is_for_it =
             |limit: &&IoLimit| limit.partitions.is_empty() || limit.partitions.iter().any(|it| it == partition);

@@ -17,7 +17,6 @@ pub struct Metrics {
     pub host_port: NonZeroU16,
     /// The port of a compute node's client.
     pub client_port: NonZeroU16,
-    /// The port of the stager.
     pub stager_port: NonZeroU16,
 }
 
@@ -31,7 +30,6 @@ impl Default for Metrics {
 
 impl Metrics {
     /// The listen address with one of the ports; `None` if metrics are off.
-    #[must_use]
     pub fn at(&self, port: NonZeroU16) -> Option<SocketAddr> {
         self.enabled.then(|| SocketAddr::new(self.address, port.get()))
     }

@@ -68,25 +68,21 @@ impl PathRule {
     }
 
     /// Whether the path is recalled before the job starts.
-    #[must_use]
     pub fn recalls(&self) -> bool {
         self.0.recall
     }
 
     /// Where the path is copied after the job has ended.
-    #[must_use]
     pub fn export(&self) -> Option<Uri> {
         self.0.export.as_deref().and_then(|uri| Uri::parse(uri).ok())
     }
 
     /// Whether the export replaces existing objects.
-    #[must_use]
     pub fn overwrites(&self) -> bool {
         self.0.overwrite
     }
 
     /// The URL of the tier to which the path is evicted after the job has ended.
-    #[must_use]
     pub fn evict(&self) -> Option<&str> {
         self.0.evict.as_deref()
     }

@@ -135,13 +135,11 @@ impl SiteConfig {
     }
 
     /// Returns the file to read by default: the value of [`Self::PATH_VARIABLE`], or else [`Self::DEFAULT_PATH`].
-    #[must_use]
     pub fn default_path() -> PathBuf {
         std::env::var_os(Self::PATH_VARIABLE).map_or_else(|| PathBuf::from(Self::DEFAULT_PATH), PathBuf::from)
     }
 
     /// Returns the path of the dataset mount on compute nodes; `None` if the site has turned it off.
-    #[must_use]
     pub fn dataset_mount(&self) -> Option<PathBuf> {
         match &self.bypass.dataset_mount {
             DatasetMount::Auto => {

@@ -13,7 +13,6 @@ pub struct Seconds(pub u64);
 
 impl Seconds {
     /// Converts to a standard `Duration`.
-    #[must_use]
     pub fn duration(self) -> std::time::Duration {
         std::time::Duration::from_secs(self.0)
     }
@@ -111,7 +110,6 @@ impl From<Backoff> for (Seconds, Seconds) {
 
 impl Backoff {
     /// Returns the delay after `failures` failed tries, in seconds.
-    #[must_use]
     pub fn wait_s(self, failures: u32) -> u64 {
         let doubled = self.first.0.checked_mul(1u64.checked_shl(failures.saturating_sub(1)).unwrap_or(u64::MAX));
         doubled.unwrap_or(u64::MAX).min(self.longest.0)
@@ -216,7 +214,6 @@ impl SlurmVersion {
     pub const OLDEST: Self = Self::Release(22, 5);
 
     /// Extracts the version from the output of `scontrol --version`, such as `slurm-wlm 22.05.8`.
-    #[must_use]
     pub fn find_in(printed: &str) -> Option<Self> {
         printed.split_whitespace().find_map(|word| {
             let mut parts = word.split('.');

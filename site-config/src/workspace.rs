@@ -63,7 +63,6 @@ impl Default for Workspaces {
 
 impl Workspaces {
     /// How often a user may extend or restore one workspace.
-    #[must_use]
     pub fn max_extensions(&self) -> u32 {
         self.max_extensions
     }

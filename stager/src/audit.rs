@@ -77,7 +77,6 @@ pub struct Audit {
 
 impl Audit {
     /// Starts the task that writes to the event log. It ends when the result is dropped.
-    #[must_use]
     pub fn start(fs: Arc<ForebayFs>) -> Self {
         let (queue, changes) = mpsc::channel(QUEUE);
         tokio::spawn(write(fs, changes));

@@ -67,13 +67,11 @@ pub struct Handle {
 
 impl Handle {
     /// Returns why Slurm's job list cannot be read, once that has lasted for a while.
-    #[must_use]
     pub fn slurm_error(&self) -> Option<String> {
         self.slurm_outage.error(std::time::Instant::now())
     }
 
     /// Returns a watch channel whose value changes whenever a record may have.
-    #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.clone()
     }
@@ -194,7 +192,6 @@ impl Daemon {
     }
 
     /// Returns the effect performer, which the server also uses to check scripts.
-    #[must_use]
     pub fn performer(&self) -> Arc<Performer> {
         self.performer.clone()
     }

@@ -64,7 +64,6 @@ pub enum JournalError {
 pub struct Identity {
     /// The storage cluster's id.
     pub cluster: String,
-    /// The filesystem's id.
     pub fs: FsId,
     /// The mark of its last restore.
     pub restore: Option<String>,
@@ -177,7 +176,6 @@ fn decode<T: serde::de::DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T,
 
 impl Journal {
     /// Creates a journal backed by `kv`.
-    #[must_use]
     pub fn new(kv: Arc<dyn Kv>) -> Self {
         Self { kv, state: Arc::default(), written: Arc::default(), replicated: watch::Sender::new(0) }
     }
@@ -187,7 +185,6 @@ impl Journal {
     }
 
     /// Returns a barrier for everything that has been written.
-    #[must_use]
     pub fn barrier(&self) -> Barrier {
         let state = self.state();
         let batch = if state.unsent.is_some() { state.position.batch } else { 0 };

@@ -33,7 +33,6 @@ fn refused(text: String) -> StagerReply {
 
 impl UserKeys {
     /// Creates the service.
-    #[must_use]
     pub fn new(settings: &forebay_site_config::S3, fs: Arc<ForebayFs>) -> Arc<Self> {
         Arc::new(Self { fs, lifetime_s: settings.user_key_lifetime_s(), turn: Mutex::new(()) })
     }

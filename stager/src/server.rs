@@ -62,7 +62,6 @@ pub enum BindError {
     Failed {
         /// The socket.
         path: PathBuf,
-        /// The underlying error.
         source: std::io::Error,
     },
 }

@@ -43,7 +43,6 @@ fn prestage(entry: &Prestage) -> Option<(Source, Millis)> {
 
 impl Settings {
     /// Extracts the settings from a site's configuration.
-    #[must_use]
     pub fn of(config: &SiteConfig) -> Self {
         let defaults = Policy::default();
         let policy = Policy {

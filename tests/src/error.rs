@@ -31,7 +31,6 @@ pub enum LabError {
     Io {
         /// What was attempted, naming the file or process.
         what: String,
-        /// The underlying error.
         source: std::io::Error,
     },
     /// A wait timed out.
@@ -78,7 +77,6 @@ pub enum LabError {
     /// A benchmark baseline failed to start or failed during a workload.
     #[error("{error}\nthe ends of its logs:\n{logs}\nto go on without it, leave it out of --peers")]
     Peer {
-        /// The underlying error.
         error: Box<LabError>,
         /// The last lines that its daemons logged.
         logs: String,

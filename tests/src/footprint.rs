@@ -17,7 +17,6 @@ const KINDS: [&str; 5] = ["pid", "mnt", "net", "uts", "ipc"];
 /// The resources that must be gone after a lab ends. Captured while the lab runs and checked afterwards.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Footprint {
-    /// The lab's id.
     pub lab_id: String,
     /// The lab's namespaces, as `/proc` names them (`net:[4026532008]`), excluding this machine's own.
     pub namespaces: BTreeSet<String>,

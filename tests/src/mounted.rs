@@ -22,7 +22,6 @@ const RESTORED: Duration = Duration::from_secs(240);
 
 /// A cluster with clients `c1`, `c2`, …
 pub struct Mounted {
-    /// The cluster.
     pub cluster: Cluster,
     /// The clients, in order; their filesystem is mounted.
     pub clients: Vec<Node>,
@@ -114,7 +113,6 @@ impl Mounted {
 }
 
 /// Whether the kernel can resend FUSE requests, so that a mount outlives its client. If not, reports a skipped check.
-#[must_use]
 pub fn resends_requests() -> bool {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let version: Vec<u32> = release.split(['.', '-']).take(2).filter_map(|number| number.parse().ok()).collect();

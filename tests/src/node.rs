@@ -128,7 +128,6 @@ pub struct NodeCommand {
 /// The exit status and output of a finished command.
 #[derive(Debug)]
 pub struct Output {
-    /// Exit status.
     pub status: ExitStatus,
     /// Standard output.
     pub stdout: String,

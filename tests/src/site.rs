@@ -41,7 +41,6 @@ pub struct SiteSettings {
 
 /// A running site.
 pub struct Site {
-    /// Its Slurm.
     pub slurm: Slurm,
     /// Its stager.
     pub stagerd: Daemon,

@@ -20,7 +20,6 @@ pub struct Vault {
 
 impl Vault {
     /// Installs Vault beside the build's programs, and starts it.
-    #[must_use]
     pub fn start(node: &Node) -> Self {
         let prefix = paths::build_dir().join("vault");
         if !prefix.join("bin/vault").exists() {
@@ -60,7 +59,6 @@ set_up_vault() {{
     }
 
     /// The lines of a master key file that uses the token in `$T/<token>`.
-    #[must_use]
     pub fn master_key(&self, token: &str, trusts_certificate: bool) -> String {
         let authority = if trusts_certificate { format!("ca-file {SHARED}/vault-ca.pem\n") } else { String::new() };
         format!("transit {}/v1/transit/keys/forebay\ntoken-file {SHARED}/{token}\n{authority}", self.url)

@@ -81,7 +81,6 @@ pub async fn fetch(cluster: &Cluster) -> Result<Sample, ClientError> {
 }
 
 /// Returns the groups, the busiest first. It looks up user names, which may block.
-#[must_use]
 pub fn group(sample: &Sample, by: GroupBy) -> Vec<Usage> {
     let mut groups = BTreeMap::<_, Vec<&ActivityRow>>::new();
     for row in &sample.rows {

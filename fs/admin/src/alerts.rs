@@ -35,7 +35,6 @@ pub enum Severity {
 
 impl Severity {
     /// The word that JSON and the command line use.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Info => "info",
@@ -80,7 +79,6 @@ impl Findings {
 }
 
 /// Applies every rule, and returns the alerts, the most severe first.
-#[must_use]
 pub fn evaluate(status: &Status) -> Vec<Alert> {
     let mut found = Findings::default();
     if let Some(cause) = status.upgrade_outage() {
@@ -97,7 +95,6 @@ pub fn evaluate(status: &Status) -> Vec<Alert> {
 }
 
 /// Returns the verdict that follows from the alerts.
-#[must_use]
 pub fn health(alerts: &[Alert]) -> Health {
     match alerts.iter().map(|alert| alert.severity).max() {
         None | Some(Severity::Info) => Health::Ok,

@@ -39,9 +39,7 @@ use crate::webhook::Webhook;
 /// The installation that the daemon manages.
 #[derive(Clone)]
 pub struct Target {
-    /// Its cluster.
     pub cluster: Cluster,
-    /// Its cluster key.
     pub key: forebay_net::ClusterKey,
     /// Its stager and that one's filesystem, if it has one.
     pub stager: Option<(StagerClient, String)>,

@@ -65,7 +65,6 @@ pub trait Frontend: Send + Sync {
 }
 
 /// Formats a byte count with binary units.
-#[must_use]
 pub fn bytes(n: u64) -> String {
     HumanBytes(n).to_string()
 }

@@ -7,7 +7,6 @@ use crate::replies::access::Organization;
 use crate::status::{Filesystem, Status};
 
 /// Describes the organizations of a policy, or only one. `status` has the usage, and may lack the newest filesystems.
-#[must_use]
 pub fn list(policy: &AccessPolicy, status: &Status, only: Option<u32>) -> Vec<Organization> {
     let wanted = policy.organizations.iter().filter(|organization| only.is_none_or(|id| id == organization.id));
     let describe = |organization: &forebay_wire::access::Organization| {

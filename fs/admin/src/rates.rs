@@ -79,7 +79,6 @@ pub struct Latency {
 }
 
 /// Returns the rates between two samples, such as [`crate::status::Status::counters`] of two snapshots.
-#[must_use]
 pub fn between(before: &[HostStats], after: &[HostStats]) -> Rates {
     let hosts: Vec<_> = after.iter().filter_map(|now| Interval::of(before, now)).collect();
     let of_host = |interval: &Interval<'_>| HostRates {

@@ -70,7 +70,6 @@ pub struct Status {
 
 impl Status {
     /// Returns why the cluster serves nothing, if its level is too low. The hosts then report only their versions.
-    #[must_use]
     pub fn upgrade_outage(&self) -> Option<String> {
         self.level.and_then(crate::upgrade::outage)
     }
@@ -81,13 +80,11 @@ impl Status {
     }
 
     /// Returns the counters of the hosts that responded, for [`crate::rates::between`].
-    #[must_use]
     pub fn counters(&self) -> Vec<HostStats> {
         self.hosts.iter().filter_map(|host| host.counters.clone()).collect()
     }
 
     /// The degraded stripes that no rebuild can repair, because too few of their chunks are left.
-    #[must_use]
     pub fn lost_stripes(&self) -> u64 {
         let counters = self.hosts.iter().filter_map(|host| host.counters.as_ref());
         counters.map(|counters| counters.get(forebay_cluster::LOST_STRIPES)).sum()
@@ -113,7 +110,6 @@ pub enum Health {
 
 impl Health {
     /// The word that JSON uses.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -265,7 +261,6 @@ impl Capacity {
     }
 
     /// The part in use, from 0 to 100.
-    #[must_use]
     pub fn used_percent(&self) -> f64 {
         if self.total_bytes == 0 { 0.0 } else { self.used_bytes as f64 * 100.0 / self.total_bytes as f64 }
     }

@@ -130,7 +130,6 @@ pub async fn host_level(cluster: &Cluster, address: &str, timeout: Duration) -> 
 }
 
 /// Returns why a cluster at this level serves nothing, or `None` if it serves.
-#[must_use]
 pub fn outage(level: u32) -> Option<String> {
     (level < Level::SERVING.0).then(|| {
         format!(

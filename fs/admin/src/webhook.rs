@@ -48,7 +48,6 @@ pub enum WebhookError {
     Cursor {
         /// The file.
         path: PathBuf,
-        /// The cause.
         reason: io::Error,
     },
     /// The log cannot be read.
@@ -107,7 +106,6 @@ impl Webhook {
     }
 
     /// Returns why deliveries fail, once they have done so for as long as a restart of the receiver may take.
-    #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<String>> {
         self.failure.subscribe()
     }

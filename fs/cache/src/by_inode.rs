@@ -25,7 +25,6 @@ impl<T: Default> Default for ByInode<T> {
 
 impl<T> ByInode<T> {
     /// The part that an inode uses.
-    #[must_use]
     pub fn of(&self, ino: InodeId) -> &T {
         // The low bits name the metadata shard, which all files of a directory share.
         let number = ino.0 ^ (ino.0 >> limits::SHARD_BITS);
@@ -51,7 +50,6 @@ pub struct ByKey<T>(ByInode<T>);
 
 impl<T> ByKey<T> {
     /// The part that a key uses.
-    #[must_use]
     pub fn of(&self, key: &impl Hash) -> &T {
         let mut hasher = FxHasher::default();
         key.hash(&mut hasher);

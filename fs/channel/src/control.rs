@@ -41,7 +41,6 @@ pub enum Control {
 
 impl Control {
     /// Decodes an ioctl; `None` if it is not one of this protocol version.
-    #[must_use]
     pub fn decode(command: u32, input: &[u8]) -> Option<Self> {
         let (words, []) = input.as_chunks::<8>() else { return None };
         let message = <[[u8; 8]; WORDS]>::try_from(words).ok().filter(|_| command == COMMAND)?;
@@ -72,7 +71,6 @@ impl ChannelId {
     }
 
     /// The reply to [`Control::Attach`].
-    #[must_use]
     pub fn reply(self) -> Message {
         [REPLY_MAGIC, self.0, 0, 0, 0, 0]
     }
@@ -121,7 +119,6 @@ impl Binding {
     };
 
     /// The reply to [`Control::Bind`].
-    #[must_use]
     pub fn reply(&self) -> Message {
         let bits = [self.attached, self.dataset, self.fetch_whole, self.large_reads, self.fill_cache];
         let flags = bits.into_iter().rev().fold(0, |flags, bit| flags << 1 | u64::from(bit));
@@ -129,7 +126,6 @@ impl Binding {
     }
 
     /// The offset from which a write that starts at `offset` can use the channel.
-    #[must_use]
     pub fn bypass_from(&self, offset: u64) -> u64 {
         let after_first_page = offset.saturating_add(1).checked_next_multiple_of(self.kernel_first_bytes);
         after_first_page.unwrap_or(offset).max(self.write_from)

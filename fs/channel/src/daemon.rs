@@ -103,13 +103,11 @@ impl Endpoint {
     }
 
     /// The size of the data area.
-    #[must_use]
     pub fn data_bytes(&self) -> usize {
         self.memory.data_bytes
     }
 
     /// Requests received and not completed.
-    #[must_use]
     pub fn in_flight(&self) -> u32 {
         let completed = self.completed.lock().unwrap_or_else(PoisonError::into_inner);
         self.received.load(Relaxed).wrapping_sub(*completed)
@@ -183,7 +181,6 @@ impl Endpoint {
     }
 
     /// A range of the data area. Panics like [`Self::copy_out`], and unless both numbers are multiples of 8.
-    #[must_use]
     pub fn words(&self, buffer: usize, len: usize) -> &[AtomicU64] {
         assert!(buffer.is_multiple_of(8) && len.is_multiple_of(8), "not whole words");
         // SAFETY: `span` checks the range, which is aligned because the data area is, and stays mapped as long as `self`.
@@ -197,7 +194,6 @@ impl Endpoint {
     }
 
     /// Whether the application has unmapped the channel: it has exited, called `exec` or dropped its end.
-    #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.memfd.try_lock().is_ok()
     }

@@ -68,7 +68,6 @@ pub enum Malformed {
 
 impl Request {
     /// Returns the submission for this request.
-    #[must_use]
     pub fn encode(&self, tag: u64) -> [u64; SUBMISSION_WORDS] {
         let pair = |low: u32, high: u32| u64::from(low) | u64::from(high) << 32;
         let kind = pair(self.operation as u32, self.flags);
@@ -102,7 +101,6 @@ impl Request {
 }
 
 /// Whether the end of a file range fits an `off_t`.
-#[must_use]
 pub fn is_valid_range(offset: u64, len: u64) -> bool {
     offset.checked_add(len).is_some_and(|end| i64::try_from(end).is_ok())
 }
@@ -122,7 +120,6 @@ const REFUSED: i64 = i64::MIN;
 
 impl Outcome {
     /// Returns the completion for this outcome.
-    #[must_use]
     pub fn encode(self, tag: u64) -> [u64; COMPLETION_WORDS] {
         let result = match self {
             Self::Done(bytes) => bytes.into(),
@@ -133,7 +130,6 @@ impl Outcome {
     }
 
     /// Returns the tag and the outcome of a completion.
-    #[must_use]
     pub fn decode([tag, result]: [u64; COMPLETION_WORDS]) -> (u64, Self) {
         let outcome = match result.cast_signed() {
             bytes @ 0..=0xffff_ffff => Self::Done(bytes as u32),

@@ -49,25 +49,21 @@ impl Submitter {
     }
 
     /// The start of the data area. The buffer of an outstanding request belongs to the daemon.
-    #[must_use]
     pub fn data(&self) -> *mut u8 {
         self.memory.data()
     }
 
     /// Requests submitted whose completions have not been collected.
-    #[must_use]
     pub fn outstanding(&self) -> u32 {
         self.submitted.wrapping_sub(self.collected)
     }
 
     /// System calls made so far to wake the daemon or to wait for it.
-    #[must_use]
     pub fn futex_calls(&self) -> u64 {
         self.futex_calls
     }
 
     /// Whether the daemon has closed the channel.
-    #[must_use]
     pub fn is_closed(&self) -> bool {
         self.memory.header().application.counter.load(Relaxed) & CLOSED != 0
     }

@@ -174,21 +174,18 @@ impl Status {
     }
 
     /// Whether this is a regular file.
-    #[must_use]
     pub fn is_regular(&self) -> bool {
         self.mode & S_IFMT == S_IFREG
     }
 
     /// Whether this could be a file or directory of a FUSE mount, which has no device or a loop device. The library
     /// sends its ioctls to nothing else.
-    #[must_use]
     pub fn may_be_fuse(&self) -> bool {
         const LOOP_MAJOR: u32 = 7;
         matches!(self.device[0], 0 | LOOP_MAJOR) && matches!(self.mode & S_IFMT, S_IFREG | S_IFDIR)
     }
 
     /// The device as the kernel numbers it. That takes under 24 bits if it [may be FUSE](Self::may_be_fuse).
-    #[must_use]
     pub fn device_number(&self) -> u32 {
         self.device[0] << 20 | self.device[1]
     }
@@ -207,7 +204,6 @@ pub fn move_position(fd: i32, by: i64) -> Result<u64, Errno> {
 }
 
 /// Returns the process's file size limit in bytes: `u64::MAX` for none, 0 if it cannot be read.
-#[must_use]
 pub fn file_size_limit() -> u64 {
     let mut limits = [0u64; 2];
     // SAFETY: `limits` has the layout of `struct rlimit64`.
@@ -219,7 +215,6 @@ pub struct Descriptor(pub(crate) i32);
 
 impl Descriptor {
     /// The descriptor's number.
-    #[must_use]
     pub fn number(&self) -> i32 {
         self.0
     }
@@ -262,13 +257,11 @@ impl Mapping {
     ///
     /// # Safety
     /// `start` and `bytes` must describe such a mapping, and nothing may use it after the result is dropped.
-    #[must_use]
     pub unsafe fn from_raw(start: NonNull<u8>, bytes: usize) -> Self {
         Self { start, bytes }
     }
 
     /// The first byte, which is page-aligned.
-    #[must_use]
     pub fn start(&self) -> NonNull<u8> {
         self.start
     }
@@ -289,7 +282,6 @@ const NANOS_PER_SEC: u64 = 1_000_000_000;
 
 impl Deadline {
     /// The time `millis` milliseconds from now.
-    #[must_use]
     pub fn after_ms(millis: u32) -> Self {
         let mut now = [0; 2];
         clock_gettime(CLOCK_MONOTONIC, &mut now);
@@ -297,7 +289,6 @@ impl Deadline {
     }
 
     /// Whether the clock has reached it.
-    #[must_use]
     pub fn has_passed(self) -> bool {
         self <= Self::after_ms(0)
     }

@@ -47,7 +47,6 @@ pub struct Author {
 
 impl Author {
     /// A thread of a user.
-    #[must_use]
     pub fn new(uid: u32, thread: u32) -> Self {
         Self { uid, thread }
     }
@@ -295,13 +294,11 @@ impl Deduplicator {
 
 impl Filesystem {
     /// The filesystem's deduplication setting. It follows a change within 10 s.
-    #[must_use]
     pub fn dedup_mode(&self) -> DedupMode {
         self.dedup.mode()
     }
 
     /// The bytes that deduplication has saved for each author since the last call.
-    #[must_use]
     pub fn take_deduplicated(&self) -> Vec<(Author, u64)> {
         self.dedup.outbox.take_saved()
     }

@@ -45,7 +45,6 @@ pub enum ClientError {
     /// Too few of a stripe's chunks could be written or read.
     #[error("{stripe}: only {have} chunks are readable, {need} are needed: {reason}")]
     TooFewChunks {
-        /// The stripe.
         stripe: StripeId,
         /// Chunks that could be written or read.
         have: usize,
@@ -58,7 +57,6 @@ pub enum ClientError {
     /// rewritten with a newer map.
     #[error("{stripe}: only {have} chunks are on their assigned drives, {need} are needed")]
     NotDurable {
-        /// The stripe.
         stripe: StripeId,
         /// Chunks on their assigned drives.
         have: u8,
@@ -77,9 +75,7 @@ pub enum ClientError {
     /// A shard could not be notified that a session has ended, so it may still apply that session's requests in flight.
     #[error("cannot notify {shard} that {session} has ended, so it may still accept that session's changes: {reason}")]
     NotFenced {
-        /// The session.
         session: SessionId,
-        /// The shard.
         shard: ShardId,
         /// Why the notification failed.
         reason: Box<ClientError>,
@@ -89,10 +85,7 @@ pub enum ClientError {
         "lost unsynced writes to {ino}: this client was unreachable until its lease expired; check its connection to \
          the storage hosts"
     )]
-    LeaseLost {
-        /// The file.
-        ino: InodeId,
-    },
+    LeaseLost { ino: InodeId },
     /// A delegation expired while this client was unreachable. Others may have changed the directory, so the unsent
     /// operations are lost.
     #[error(
@@ -106,7 +99,6 @@ pub enum ClientError {
     /// The shard rejected operations that had succeeded locally. This indicates a bug.
     #[error("{shard} rejected {failed} of this client's directory operations; the first error was: {reason}")]
     LogRefused {
-        /// The shard.
         shard: ShardId,
         /// Number of operations rejected.
         failed: usize,
@@ -121,10 +113,7 @@ pub enum ClientError {
     },
     /// The entry is in another partition of a split directory. Handled internally if the layout can be fetched.
     #[error("{dir} is split across shards, and the entry is in another partition")]
-    Split {
-        /// The directory.
-        dir: InodeId,
-    },
+    Split { dir: InodeId },
     /// The operating system provides no random numbers.
     #[error("cannot get random numbers from the operating system: {reason}")]
     NoRandom {
@@ -135,7 +124,6 @@ pub enum ClientError {
 
 impl ClientError {
     /// The error that an application sees.
-    #[must_use]
     pub fn errno(&self) -> Errno {
         match self {
             Self::Posix(errno) => *errno,

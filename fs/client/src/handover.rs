@@ -75,7 +75,6 @@ pub struct Suspension {
 impl Suspension {
     /// Saves the session. `open` has each open handle's file and whether it can write. `cached` has the inodes of which the
     /// [listener](crate::InvalidationListener) may still cache anything.
-    #[must_use]
     pub fn save(&self, open: Vec<(InodeId, bool)>, mut cached: Vec<InodeId>) -> SavedSession {
         let Filesystem { shards: Shards { session, leases, locks, opens, cluster, .. }, files, .. } = &self.fs;
         // First, because a new session starts only after the locks of the old one are marked as lost.
@@ -119,7 +118,6 @@ impl Suspension {
 
 impl Filesystem {
     /// The inodes that the [listener](crate::InvalidationListener) may cache under this client's leases.
-    #[must_use]
     pub fn leased_inodes(&self) -> Vec<InodeId> {
         let (leases, mut all) = (&self.shards.leases, Vec::new());
         for shard in self.cluster().known_map().iter().flat_map(|map| &map.shards).map(|shard| shard.id) {
@@ -148,7 +146,6 @@ impl Filesystem {
 
     /// Continues a session that was saved `age` ago by a program that no longer runs. Sends no request and so cannot fail.
     /// Set the listeners, and then call [`Self::rejoin`] before anything else.
-    #[must_use]
     pub fn resume(cluster: &Cluster, saved: &SavedSession, age: Duration) -> Self {
         cluster.learn(saved.map.clone());
         cluster.learn_level(saved.level);

@@ -27,7 +27,6 @@ pub struct Loss {
     pub is_data: bool,
     /// The user who did the work, if that is known.
     pub uid: Option<u32>,
-    /// The cause.
     pub error: ClientError,
 }
 

@@ -35,7 +35,6 @@ pub struct MoverOps<'a> {
 
 impl Filesystem {
     /// Returns a handle that imports files and relocates their data.
-    #[must_use]
     pub fn mover(&self) -> MoverOps<'_> {
         MoverOps { fs: self }
     }

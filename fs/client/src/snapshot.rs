@@ -31,7 +31,6 @@ pub struct SnapshotReader {
 
 impl Filesystem {
     /// A reader of the snapshot `id`. Sends no request.
-    #[must_use]
     pub fn snapshot(&self, id: FsId) -> SnapshotReader {
         SnapshotReader { fs: Arc::new(self.handle_of_snapshot(id)), maps: Arc::default() }
     }
@@ -39,7 +38,6 @@ impl Filesystem {
 
 impl SnapshotReader {
     /// The snapshot's id.
-    #[must_use]
     pub fn id(&self) -> FsId {
         self.fs.id()
     }

@@ -25,7 +25,6 @@ use crate::write_back::FILES_AT_ONCE;
 /// The file of a write, and its origin. An inode converts to a privileged writer with no id and no author.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer {
-    /// The file.
     pub ino: InodeId,
     /// Tells a node's writers of one file apart, as a file handle does. Only used to predict their next writes.
     pub id: u64,
@@ -251,7 +250,6 @@ impl Filesystem {
     }
 
     /// Dirty bytes of all files.
-    #[must_use]
     pub fn dirty_bytes(&self) -> u64 {
         self.files.dirty_bytes()
     }

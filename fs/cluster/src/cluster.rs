@@ -96,7 +96,6 @@ pub struct Cluster {
 
 impl Cluster {
     /// Returns the initial writes of a new cluster, which must be stored before anything else.
-    #[must_use]
     pub fn first_batch(map: &ClusterMap) -> Batch {
         Self::first_batch_at(Level::NEWEST, map)
     }
@@ -139,7 +138,6 @@ impl Cluster {
     }
 
     /// The current map.
-    #[must_use]
     pub fn map(&self) -> &ClusterMap {
         &self.map
     }
@@ -150,7 +148,6 @@ impl Cluster {
     }
 
     /// Returns the earliest time at which a host or session times out, for scheduling [`Self::tick`].
-    #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         let up = self.map.hosts.iter().filter(|host| host.state == HostState::Up);
         let silent = up.filter_map(|host| self.heard_ms.get(&host.id).map(|at| at + HOST_TIMEOUT_MS + 1)).min();

@@ -60,7 +60,6 @@ pub fn form(formation: &Formation) -> Result<ClusterMap, ClusterError> {
 
 /// Number of replicas of a metadata shard, each on a different host: 2·m+1, regardless of the number of hosts. Like a
 /// stripe, an entry that is durable on a majority survives any m failures, and the survivors are still a majority.
-#[must_use]
 pub fn replica_count(geometry: Geometry) -> usize {
     2 * usize::from(geometry.parity) + 1
 }

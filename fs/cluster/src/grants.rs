@@ -89,7 +89,6 @@ fn certain_bytes(map: &ClusterMap, drive: &DriveStats) -> u64 {
 }
 
 /// Whether a drive has too little room for clients to be granted any.
-#[must_use]
 pub fn is_full(map: &ClusterMap, drive: &DriveStats) -> bool {
     certain_bytes(map, drive) <= (drive.capacity_bytes / 50).min(2 << 20)
 }

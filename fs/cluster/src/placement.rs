@@ -33,7 +33,6 @@ type Members = BTreeMap<HostId, Vec<DriveId>>;
 ///
 /// Parity is kept as long as one data chunk still fits. Below that, data is mirrored on all hosts. A single host can be
 /// written to only if the cluster has no parity.
-#[must_use]
 pub fn geometry_for(full: Geometry, hosts: usize) -> Option<Geometry> {
     let parity = usize::from(full.parity);
     let narrowed = |data: usize, parity: usize| Some(Geometry { data: data as u8, parity: parity as u8 });
@@ -86,7 +85,6 @@ fn hosts_for_new_stripes(map: &ClusterMap, class: DriveClass) -> Members {
 
 /// The groups of a class in which a rewrite may allocate, all of one layout. For warm drives, those are the usable groups
 /// of the layout that reaches the most drives, and there are none while fewer than K+M hosts have one.
-#[must_use]
 pub fn groups_for_rewrites(map: &ClusterMap, class: DriveClass) -> Vec<&PlacementGroup> {
     if class == DriveClass::Hot {
         return map.groups.iter().filter(|group| group.writable).collect();

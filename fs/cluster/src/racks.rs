@@ -84,7 +84,6 @@ fn staying(map: &ClusterMap) -> impl Iterator<Item = HostId> {
 }
 
 /// Whether data and metadata with this code can be placed so that any one rack may fail. False without racks.
-#[must_use]
 pub fn racks_suffice(racks: &Racks, map: &ClusterMap, geometry: Geometry) -> bool {
     RackLimit::for_group(racks, map, geometry).applies() && RackLimit::for_replicas(racks, map, geometry).applies()
 }

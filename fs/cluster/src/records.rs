@@ -21,7 +21,6 @@ const RELEASED_TABLES: [&[u8]; 8] =
     [b"c/map", b"c/session/", b"c/answer/", b"c/credentials/", b"h/host", b"h/map", b"h/drives", b"h/scrub"];
 
 /// Returns the writes as a cluster or store of `level` takes them. At level 1, records must have no extensions.
-#[must_use]
 pub fn form_at(level: Level, mut batch: Batch) -> Batch {
     if level > Level::ONE {
         return batch;
@@ -48,7 +47,6 @@ pub struct Table<T> {
 
 impl<T: Serialize + DeserializeOwned> Table<T> {
     /// Declares a table. `what` names a record in errors. `prefix` must not be a prefix of another table's keys.
-    #[must_use]
     pub const fn new(what: &'static str, prefix: &'static [u8]) -> Self {
         Self { what, prefix, record: PhantomData }
     }

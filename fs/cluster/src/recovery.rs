@@ -50,7 +50,6 @@ pub enum HostFate {
 /// What a recovery does with a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardPlan {
-    /// The shard.
     pub shard: ShardId,
     /// The host whose replica is kept.
     pub source: HostId,
@@ -62,7 +61,6 @@ pub struct ShardPlan {
 
 impl ShardPlan {
     /// Whether committed changes may be lost.
-    #[must_use]
     pub fn is_lossy(&self) -> bool {
         self.survivors * 2 <= self.voters
     }
@@ -93,21 +91,14 @@ pub struct Plan {
 pub enum PlanError {
     /// A host is not one of the map.
     #[error("host {name} at {address} was never a host of this cluster: leave it out, and add it afterwards")]
-    Stranger {
-        /// Its name.
-        name: String,
-        /// Its address.
-        address: String,
-    },
+    Stranger { name: String, address: String },
     /// A host that has lost its metadata was started with a drive of another host.
     #[error(
         "host {name} at {address} has a drive of host {owner}: stop it, empty its directory, create 'recover' there, \
          and start it with its own name and drives"
     )]
     ForeignDrive {
-        /// Its name.
         name: String,
-        /// Its address.
         address: String,
         /// The host that had the drive.
         owner: String,
@@ -124,7 +115,6 @@ pub enum PlanError {
          and download an upload"
     )]
     NoReplica {
-        /// The shard.
         shard: ShardId,
         /// The hosts that had one.
         hosts: String,
@@ -217,7 +207,6 @@ pub fn plan(old: &ClusterMap, running: &[RunningHost]) -> Result<Plan, PlanError
 
 impl Plan {
     /// Whether committed changes may be lost.
-    #[must_use]
     pub fn is_lossy(&self) -> bool {
         self.shards.iter().any(ShardPlan::is_lossy)
     }
@@ -228,7 +217,6 @@ impl Plan {
     }
 
     /// A surviving host's part.
-    #[must_use]
     pub fn order_for(&self, host: HostId) -> RecoveryOrder {
         let shards = self.shards.iter().filter(|plan| plan.source == host).map(|plan| plan.shard).collect();
         RecoveryOrder { host, map: self.map.clone(), shards, term: self.term, is_lossy: self.is_lossy() }
@@ -237,7 +225,6 @@ impl Plan {
 
 impl Cluster {
     /// Returns the writes that bring a surviving state in line with a recovery. The state may be older than the map.
-    #[must_use]
     pub fn recover(mut self, order: &RecoveryOrder) -> Batch {
         let mut stores = Batch::default();
         MAP.rewrite(&mut stores, b"", &order.map, &self.extensions.encode());

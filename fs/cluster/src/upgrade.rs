@@ -46,7 +46,6 @@ impl Upgrade {
 
 impl Cluster {
     /// Like [`Self::first_batch`], for a cluster that starts at `level`.
-    #[must_use]
     pub fn first_batch_at(level: Level, map: &forebay_wire::map::ClusterMap) -> Batch {
         let mut batch = Batch::default();
         MAP.put(&mut batch, b"", map);
@@ -58,7 +57,6 @@ impl Cluster {
     }
 
     /// The cluster's level.
-    #[must_use]
     pub fn level(&self) -> Level {
         self.upgrade.level
     }

@@ -132,7 +132,6 @@ pub struct Group<K: Kv> {
 impl<K: Kv> Group<K> {
     /// Returns the initial writes of a new group, identical on every replica. The shard's state also starts at
     /// [`FIRST`].
-    #[must_use]
     pub fn first_batch(shard: ShardId) -> Batch {
         Log::<K>::first_batch(shard, FIRST)
     }
@@ -218,7 +217,6 @@ impl<K: Kv> Group<K> {
     }
 
     /// Returns the replica's Raft status.
-    #[must_use]
     pub fn raft_status(&self) -> RaftStatus {
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;
@@ -403,7 +401,6 @@ impl<K: Kv> Group<K> {
     /// the next entry, which may not come for a long time. The member must have at least the last membership change,
     /// and so everything that an erased replica on that host may have had. Without that it would be a voter that never
     /// votes.
-    #[must_use]
     pub fn caught_up(&self, host: HostId) -> bool {
         let raft = &self.raw.raft;
         let (last, least) = (raft.raft_log.last_index(), raft.pending_conf_index);
@@ -424,7 +421,6 @@ impl<K: Kv> Group<K> {
     }
 
     /// Whether [`Self::collect`] has work to do.
-    #[must_use]
     pub fn has_ready(&self) -> bool {
         self.raw.has_ready() || self.should_apply_now()
     }
@@ -547,7 +543,6 @@ impl<K: Kv> Group<K> {
     }
 
     /// First index of the log.
-    #[must_use]
     pub fn first(&self) -> u64 {
         self.raw.store().first()
     }

@@ -11,7 +11,6 @@ const VERSION: u8 = 1;
 
 /// Encodes the members for storage with the shard's state. Snapshots carry these bytes, so they keep the form of release
 /// 0.1.0 until the members need another field.
-#[must_use]
 pub fn encode_members(members: &Members) -> Vec<u8> {
     forebay_wire::encode(members)
 }
@@ -29,7 +28,6 @@ pub fn decode_members(bytes: &[u8]) -> Result<Members, FormatError> {
 /// Missing hosts are first added as learners, and promoted once `caught_up`. Only then are surplus voters removed, so
 /// the group never has fewer voters than it started with. An unwanted learner is removed at once. The `leader` goes
 /// last and never removes itself: it must transfer leadership first.
-#[must_use]
 pub fn next_change(
     now: &Members,
     wanted: &[HostId],

@@ -42,14 +42,12 @@ impl Leadership {
     }
 
     /// Whether data that was read under `permit`, before `now_ns`, may be returned.
-    #[must_use]
     pub fn allows(&self, permit: ReadPermit, now_ns: u64) -> bool {
         let covers = |confirmed: u64| now_ns < confirmed.saturating_add(READ_LEASE_NS) || confirmed >= permit.since_ns;
         self.is_same_term(permit) && self.confirmed_ns.is_some_and(covers)
     }
 
     /// Whether this replica still leads in the permit's term. If not, no later confirmation can allow the read.
-    #[must_use]
     pub fn is_same_term(&self, permit: ReadPermit) -> bool {
         self.ready == Some(permit.term)
     }

@@ -21,7 +21,6 @@ impl<K: Kv> StoredLog<K> {
     }
 
     /// The highest term that the replica has seen.
-    #[must_use]
     pub fn term(&self) -> u64 {
         self.0.current_term()
     }

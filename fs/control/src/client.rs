@@ -42,7 +42,6 @@ pub enum ClientError {
         "the stager does not answer on {socket}: {reason}; is forebay-stagerd running? (systemctl status forebay-stagerd)"
     )]
     Away {
-        /// The socket.
         socket: PathBuf,
         /// The underlying error.
         reason: String,
@@ -50,7 +49,6 @@ pub enum ClientError {
     /// The reply cannot be parsed.
     #[error("the stager's answer on {socket} is not understood: {reason}; use the same release of Forebay")]
     Malformed {
-        /// The socket.
         socket: PathBuf,
         /// The parse error.
         reason: String,
@@ -59,7 +57,6 @@ pub enum ClientError {
 
 impl ClientError {
     /// The documented exit code.
-    #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Away { .. } => 8,
@@ -71,7 +68,6 @@ impl ClientError {
 /// A command's output and exit code.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Printed {
-    /// Exit code.
     pub exit_code: u8,
     /// Human-readable text. It goes to standard error if the stager refused the request.
     pub text: String,
@@ -88,7 +84,6 @@ pub struct StagerClient {
 
 impl StagerClient {
     /// Creates a client for the socket at `path`.
-    #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { socket: path.into(), route: None }
     }
@@ -196,7 +191,6 @@ fn json(value: &impl Serialize) -> String {
 }
 
 /// Formats a reply and picks the exit code. `until` is the condition that the command waited for, if any.
-#[must_use]
 pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
     match reply {
         StagerReply::Checked(report) => {
@@ -247,7 +241,6 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
 }
 
 /// Returns the exit code of `forebay job wait`.
-#[must_use]
 pub fn wait_code(job: &JobStatus, until: WaitFor) -> u8 {
     match reached(job, until) {
         Some(WaitOutcome::Yes) => 0,
@@ -274,7 +267,6 @@ fn problem_code(problem: &Problem) -> u8 {
 }
 
 /// The refusal of a request that has met this problem.
-#[must_use]
 pub fn refusal_of(problem: &Problem) -> Refusal {
     Refusal {
         exit_code: problem_code(problem),

@@ -28,7 +28,6 @@ pub const NOT_READY: &str = "E-JOB-NOTREADY";
 pub struct NodeCall {
     /// [`VERSION`] of the caller.
     pub version: u32,
-    /// The request.
     pub request: NodeRequest,
 }
 

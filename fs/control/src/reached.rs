@@ -12,7 +12,6 @@ pub enum WaitOutcome {
 }
 
 /// Whether a job has reached `until`; `None` while it still may.
-#[must_use]
 pub fn reached(status: &JobStatus, until: WaitFor) -> Option<WaitOutcome> {
     use JobPhase::{
         Admitted, Bound, Cancelling, Closed, Done, Flushing, New, Outgoing, Parked, Ready, Resolving, Running, Sealed,
@@ -36,7 +35,6 @@ pub fn reached(status: &JobStatus, until: WaitFor) -> Option<WaitOutcome> {
 }
 
 /// Whether an output that the job asked for has not been delivered.
-#[must_use]
 pub fn has_failed_output(status: &JobStatus) -> bool {
     status.outputs.iter().any(|output| output.problem.is_some() && !output.committed)
 }

@@ -28,7 +28,6 @@ pub const DEFAULT_JOURNAL: &str = "/var/lib/forebay/stagerd";
 ///
 /// The stager creates an empty file, named by the job id, for each job that it follows. Whenever an attempt of such a
 /// job ends, the hook appends the line `job id|submit time|user id|state|nodes`.
-#[must_use]
 pub fn endings_dir(journal: &Path) -> PathBuf {
     let mut name = journal.file_name().unwrap_or_default().to_owned();
     name.push("-endings");
@@ -41,7 +40,6 @@ pub fn endings_dir(journal: &Path) -> PathBuf {
 pub struct StagerCall {
     /// [`VERSION`] of the caller.
     pub version: u32,
-    /// The request.
     pub request: StagerRequest,
 }
 
@@ -330,7 +328,6 @@ pub struct CheckReport {
 
 impl CheckReport {
     /// Returns the bytes of the inputs that have to be staged. Those in snapshots are read in place.
-    #[must_use]
     pub fn staged_bytes(&self) -> u64 {
         let staged = self.inputs.iter().filter(|input| input.snapshot.is_none());
         staged.map(|input| input.bytes).fold(0, u64::saturating_add)
@@ -506,7 +503,6 @@ pub struct OutputStatus {
 
 impl OutputStatus {
     /// Where its files are, or will be.
-    #[must_use]
     pub fn place(&self) -> &str {
         self.version_uri.as_ref().unwrap_or(&self.uri)
     }

@@ -9,7 +9,6 @@ use forebay_wire::activity::{JobIo, SIZE_BOUNDS};
 use crate::stager::InputSnapshot;
 
 /// Formats a byte count compactly, as in `1.2T`.
-#[must_use]
 pub fn short_size(bytes: u64) -> String {
     const UNITS: [(&str, u64); 5] = [("P", 1 << 50), ("T", 1 << 40), ("G", 1 << 30), ("M", 1 << 20), ("K", 1 << 10)];
     match UNITS.iter().find(|(_, unit)| bytes >= *unit) {
@@ -20,7 +19,6 @@ pub fn short_size(bytes: u64) -> String {
 }
 
 /// Formats a duration in its largest fitting unit, rounded down, as in `29 days`.
-#[must_use]
 pub fn short_duration(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
@@ -31,7 +29,6 @@ pub fn short_duration(seconds: u64) -> String {
 }
 
 /// Returns the line that names an input's snapshot in a status or a report.
-#[must_use]
 pub fn snapshot_line(snapshot: &InputSnapshot) -> String {
     let mut line = format!("snapshot {}, id {}", printable(&snapshot.name), snapshot.id);
     if let Some(time) = DateTime::from_timestamp(snapshot.time_s, 0) {
@@ -47,7 +44,6 @@ pub fn snapshot_line(snapshot: &InputSnapshot) -> String {
 }
 
 /// Formats the lines about a job's own I/O in its report.
-#[must_use]
 pub fn io_report(io: &JobIo) -> String {
     let (mut out, total) = (String::new(), &io.total);
     let seconds = |time_us: u64| time_us as f64 / 1e6;

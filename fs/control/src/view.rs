@@ -22,7 +22,6 @@ pub enum ControlFile {
 
 impl ControlFile {
     /// Returns the file name.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Attach => "attach.json",

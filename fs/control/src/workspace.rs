@@ -53,7 +53,6 @@ pub enum WorkspaceChange {
     In {
         /// The source.
         url: String,
-        /// The path.
         path: String,
     },
     /// Deliver a path in it to a cold tier.
@@ -98,7 +97,6 @@ pub enum ShareAccess {
 /// A workspace, as users see it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct WorkspaceStatus {
-    /// Its name.
     pub name: String,
     /// Its owner's name.
     pub owner: String,

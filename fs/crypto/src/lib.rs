@@ -28,13 +28,11 @@ impl std::fmt::Debug for DataKey {
 
 impl DataKey {
     /// Takes a key's bytes. Returns `None` unless there are [`KEY_BYTES`] of them.
-    #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self)
     }
 
     /// The secret.
-    #[must_use]
     pub fn bytes(&self) -> &[u8; KEY_BYTES] {
         &self.0
     }
@@ -44,13 +42,11 @@ impl DataKey {
     }
 
     /// A public name of the key, by which a wrong one is detected.
-    #[must_use]
     pub fn id(&self) -> String {
         to_hex(&self.derive("forebay 2026 data key id", &[])[..16])
     }
 
     /// The cipher of a stripe. A stripe id must never be used for two contents.
-    #[must_use]
     pub fn stripe_cipher(&self, stripe: StripeId) -> StripeCipher {
         let subkey = self.derive("forebay 2026 stripe key", &stripe.0.to_be_bytes());
         let key = UnboundCipherKey::new(&cipher::AES_256, &subkey).and_then(EncryptingKey::ctr);
@@ -58,20 +54,17 @@ impl DataKey {
     }
 
     /// The cipher of an object. A name must never be used for two contents.
-    #[must_use]
     pub fn object_cipher(&self, name: &str) -> ObjectCipher {
         let subkey = self.derive("forebay 2026 object key", name.as_bytes());
         ObjectCipher(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &subkey).expect(KEY_SIZE_FITS)))
     }
 
     /// A hash in hexadecimal that tells nothing about the data without this key.
-    #[must_use]
     pub fn hash(&self, data: &[u8]) -> String {
         to_hex(blake3::keyed_hash(&self.derive("forebay 2026 object name", &[]), data).as_bytes())
     }
 
     /// The key that wraps the secrets of the filesystem's tiers.
-    #[must_use]
     pub fn secrets_key(&self) -> [u8; KEY_BYTES] {
         self.derive("forebay 2026 tier secrets", &[])
     }
@@ -127,7 +120,6 @@ impl ObjectCipher {
 }
 
 /// Wraps a secret of at least one byte, as in RFC 5649. Equal inputs give equal results.
-#[must_use]
 pub fn wrap(key: &[u8; KEY_BYTES], secret: &[u8]) -> Vec<u8> {
     let mut wrapped = vec![0; secret.len() + 15];
     let key = AesKek::new(&key_wrap::AES_256, key).expect(KEY_SIZE_FITS);
@@ -137,7 +129,6 @@ pub fn wrap(key: &[u8; KEY_BYTES], secret: &[u8]) -> Vec<u8> {
 }
 
 /// Undoes [`wrap`]. Returns `None` if the input is damaged or has another key.
-#[must_use]
 pub fn unwrap(key: &[u8; KEY_BYTES], wrapped: &[u8]) -> Option<Vec<u8>> {
     let mut secret = vec![0; wrapped.len()];
     let key = AesKek::new(&key_wrap::AES_256, key).expect(KEY_SIZE_FITS);
@@ -145,7 +136,6 @@ pub fn unwrap(key: &[u8; KEY_BYTES], wrapped: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Reads hexadecimal digits of either case.
-#[must_use]
 pub fn from_hex(text: &str) -> Option<Vec<u8>> {
     let digit = |letter: u8| char::from(letter).to_digit(16);
     text.as_bytes().chunks(2).map(|pair| Some(((digit(pair[0])? << 4) | digit(*pair.get(1)?)?) as u8)).collect()

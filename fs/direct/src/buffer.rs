@@ -29,7 +29,6 @@ enum Home {
 
 impl AlignedBuffer {
     /// Allocates `len` zeroed bytes.
-    #[must_use]
     pub fn zeroed(len: usize) -> Self {
         Self::in_memory(vec![0; len + BLOCK_BYTES], len, Home::Nowhere)
     }
@@ -41,7 +40,6 @@ impl AlignedBuffer {
     }
 
     /// Allocates a buffer that holds the concatenation of `parts`.
-    #[must_use]
     pub fn of(parts: &[&[u8]]) -> Self {
         Self::zeroed(parts.iter().map(|part| part.len()).sum()).filled_with(parts)
     }
@@ -96,7 +94,6 @@ pub struct Spares(Arc<Mutex<Vec<Vec<u8>>>>);
 impl Spares {
     /// Returns a buffer of `len` bytes with stale contents, all of which the caller must overwrite. Dropping the buffer
     /// returns its memory to the list.
-    #[must_use]
     pub fn take(&self, len: usize) -> AlignedBuffer {
         let need = len + BLOCK_BYTES;
         // Reuse at most 2x the needed size, because the result of a small read may be held for long.
@@ -109,7 +106,6 @@ impl Spares {
     }
 
     /// Returns a buffer that holds the concatenation of `parts`.
-    #[must_use]
     pub fn take_with(&self, parts: &[&[u8]]) -> AlignedBuffer {
         self.take(parts.iter().map(|part| part.len()).sum()).filled_with(parts)
     }

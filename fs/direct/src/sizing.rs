@@ -35,7 +35,6 @@ pub struct Sizing {
 
 impl Sizing {
     /// The sizing for a machine with the given cores and memory.
-    #[must_use]
     pub fn new(cores: usize, memory_bytes: u64) -> Self {
         Self {
             fuse_readers: (cores / 4).clamp(2, 16),
@@ -53,7 +52,6 @@ impl Sizing {
     }
 
     /// The sizing for the cores and memory that this process may use, within its affinity and its cgroup's limits.
-    #[must_use]
     pub fn of_this_machine() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self::new(cores, memory_bytes(|path| std::fs::read_to_string(path).ok()))

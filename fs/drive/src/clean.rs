@@ -52,7 +52,6 @@ impl Cleaning {
 
 impl DriveCore {
     /// Picks the best segment to empty, or `None` if free segments are plentiful or no segment is worth the copying.
-    #[must_use]
     pub fn plan_clean(&self) -> Option<CleanPlan> {
         if self.space.free.len() + self.space.freeing > RESERVE_PUT + 1 {
             return None;

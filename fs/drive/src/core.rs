@@ -74,7 +74,6 @@ pub enum Input {
     },
     /// An [`Effect::Read`] has ended, and the caller will not access the device for it again.
     ReadDone {
-        /// The read.
         read: ReadNumber,
         /// The read's result.
         outcome: ReadOutcome,
@@ -114,7 +113,6 @@ pub enum Effect {
     Write {
         /// Comes back in [`Input::WriteDone`].
         number: u64,
-        /// The segment.
         segment: u32,
         /// Bytes from the segment's start.
         offset: u32,
@@ -132,11 +130,9 @@ pub enum Effect {
         read: ReadNumber,
         /// The reason for the read.
         purpose: Purpose,
-        /// The chunk.
         key: ChunkKey,
         /// The record's sequence number.
         sequence: u64,
-        /// The segment.
         segment: u32,
         /// Bytes from the segment's start.
         offset: u32,
@@ -195,9 +191,7 @@ pub struct CoreStats {
     pub written_bytes: u64,
     /// Chunks stored.
     pub puts: u64,
-    /// Flushes.
     pub flushes: u64,
-    /// Segments.
     pub segments: u32,
     /// Of those, free.
     pub free_segments: u32,
@@ -295,20 +289,17 @@ impl DriveCore {
     }
 
     /// Returns the metadata of a durable chunk.
-    #[must_use]
     pub fn info(&self, key: ChunkKey) -> Option<ChunkInfo> {
         self.index.live.get(&key).map(info)
     }
 
     /// Whether a chunk was found corrupt and has not been rewritten since.
-    #[must_use]
     pub fn is_damaged(&self, key: ChunkKey) -> bool {
         self.index.live.get(&key).is_some_and(|entry| entry.corrupt)
     }
 
     /// Returns up to `limit` live chunks after `after` in key order, and whether that is the end. With `intact`, skips
     /// corrupt chunks.
-    #[must_use]
     pub fn list(&self, after: Option<ChunkKey>, limit: usize, intact: bool) -> (Vec<ChunkKey>, bool) {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let chunks = self.index.live.range((from, Bound::Unbounded));
@@ -318,13 +309,11 @@ impl DriveCore {
     }
 
     /// Returns the live payload bytes of each non-empty placement group, in group order.
-    #[must_use]
     pub fn groups(&self) -> Vec<(PgId, u64)> {
         self.group_bytes.iter().map(|(pg, bytes)| (*pg, *bytes)).collect()
     }
 
     /// Returns the drive's statistics.
-    #[must_use]
     pub fn stats(&self) -> CoreStats {
         let capacity_bytes = self.space.capacity_bytes();
         CoreStats {
@@ -338,13 +327,11 @@ impl DriveCore {
     }
 
     /// Whether a write or flush has failed.
-    #[must_use]
     pub fn has_failed(&self) -> bool {
         self.failed
     }
 
     /// Returns the device's segment layout.
-    #[must_use]
     pub fn layout(&self) -> Layout {
         self.space.layout
     }

@@ -81,13 +81,11 @@ impl Layout {
     }
 
     /// Where a segment starts, in bytes from the start of the device.
-    #[must_use]
     pub fn segment_offset(self, segment: u32) -> u64 {
         HEAD_BYTES + u64::from(segment) * u64::from(self.segment_bytes)
     }
 
     /// Bytes of the device that are used: from its start to the end of the last segment.
-    #[must_use]
     pub fn device_bytes(self) -> u64 {
         self.segment_offset(self.segments)
     }

@@ -17,7 +17,6 @@ pub struct ChunkPlace {
 impl DriveCore {
     /// Finds an intact chunk without keeping its segment from reuse. What the caller reads there is valid only if this
     /// returns the same place afterwards.
-    #[must_use]
     pub fn locate(&self, key: ChunkKey) -> Option<ChunkPlace> {
         let entry = self.index.live.get(&key).filter(|entry| !entry.corrupt)?;
         let device_offset = self.layout().segment_offset(entry.segment) + u64::from(entry.offset);

@@ -37,10 +37,7 @@ pub enum FormatError {
     },
     /// The checksum matches, but a field has an invalid value.
     #[error("the block's field '{field}' is out of range")]
-    Field {
-        /// The field.
-        field: &'static str,
-    },
+    Field { field: &'static str },
 }
 
 pub(crate) struct Writer(Vec<u8>);
@@ -170,7 +167,6 @@ pub enum SegmentUse {
 /// 16..24, durable 24..32, drive 32..48, zeros, CRC32C 4092..4096.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SegmentHeader {
-    /// The segment.
     pub segment: u32,
     /// Whether it is free, or which stream it holds.
     pub used: SegmentUse,
@@ -184,7 +180,6 @@ pub struct SegmentHeader {
 
 impl SegmentHeader {
     /// Encodes both copies.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let (used, stream) = match self.used {
             SegmentUse::Free => (0, 0),
@@ -271,7 +266,6 @@ pub struct Record {
 
 impl Record {
     /// Bytes of the record, its header block included.
-    #[must_use]
     pub fn bytes(&self) -> u32 {
         BLOCK as u32
             + match &self.kind {
@@ -282,7 +276,6 @@ impl Record {
     }
 
     /// The header block as it is on the device.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let kind = match &self.kind {
             RecordKind::Chunk(_) => 1,

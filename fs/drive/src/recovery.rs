@@ -21,7 +21,6 @@ const SEQUENCES_PER_START: u64 = 1 << 40;
 /// missing chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CorruptRegion {
-    /// The segment.
     pub segment: u32,
     /// Bytes from the segment's start.
     pub offset: u32,
@@ -83,7 +82,6 @@ impl Recovered {
     }
 
     /// Returns the findings; they are complete once the drive has started.
-    #[must_use]
     pub fn report(&self) -> &RecoveryReport {
         &self.report
     }

@@ -39,7 +39,6 @@ pub struct Scan {
 
 impl Scan {
     /// Starts a sequential scan of the whole drive. `indexed` says whether the caller can supply index rows.
-    #[must_use]
     pub fn new(layout: Layout, drive: Uuid, indexed: bool) -> Self {
         let first = SegmentScan::new(layout, drive, 0, indexed);
         let (segments, lost_segments, uneven) = Default::default();
@@ -48,7 +47,6 @@ impl Scan {
     }
 
     /// Continues from the finished scans of all segments, given in any order.
-    #[must_use]
     pub fn of(layout: Layout, drive: Uuid, mut parts: Vec<SegmentScan>) -> Self {
         assert_eq!(parts.len(), layout.segments as usize, "each segment is scanned once");
         parts.sort_unstable_by_key(|part| part.segment);
@@ -68,7 +66,6 @@ impl Scan {
     }
 
     /// Returns the next thing to fetch.
-    #[must_use]
     pub fn need(&self) -> Need {
         match &self.phase {
             Phase::Finished => Need::Nothing,
@@ -114,7 +111,6 @@ impl Scan {
     }
 
     /// Returns the drive's contents. Call it once [`Scan::need`] returns [`Need::Nothing`].
-    #[must_use]
     pub fn finish(self) -> Recovered {
         assert!(matches!(self.phase, Phase::Finished), "the scan has not finished");
         let Self { layout, drive, segments, lost_segments, uneven, highest, durable, .. } = self;

@@ -25,7 +25,6 @@ const SEARCH_MAX_BYTES: u32 = 128 * 1024 * 1024;
 pub enum Need {
     /// Bytes of a segment.
     Read {
-        /// The segment.
         segment: u32,
         /// From its start, in bytes.
         offset: u32,
@@ -33,10 +32,7 @@ pub enum Need {
         bytes: u32,
     },
     /// The latest [`IndexRow`](crate::IndexRow) of a segment.
-    Row {
-        /// The segment.
-        segment: u32,
-    },
+    Row { segment: u32 },
     /// Nothing more.
     Nothing,
 }
@@ -152,7 +148,6 @@ pub struct SegmentScan {
 
 impl SegmentScan {
     /// Starts the scan of a segment. `indexed` says whether the caller can supply index rows.
-    #[must_use]
     pub fn new(layout: Layout, drive: Uuid, segment: u32, indexed: bool) -> Self {
         Self {
             layout,
@@ -171,7 +166,6 @@ impl SegmentScan {
     }
 
     /// Returns the next thing to fetch.
-    #[must_use]
     pub fn need(&self) -> Need {
         match &self.again {
             Some(BlockwiseRetry { offset, got, .. }) => {

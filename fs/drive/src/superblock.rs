@@ -46,7 +46,6 @@ pub enum SuperblockError {
 
 impl Superblock {
     /// The block as it is on the device.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer::new();
         w.bytes(&MAGIC).u16(SUPERBLOCK_VERSION).u16(0).bytes(&self.cluster.0).bytes(&self.drive.0);

@@ -18,13 +18,11 @@ pub struct BlockSelection {
 
 impl BlockSelection {
     /// Selects all blocks of a chunk, with verification.
-    #[must_use]
     pub fn all_of(chunk_bytes: u32) -> Self {
         Self { blocks: 0..chunk_bytes / BLOCK as u32, checked: true }
     }
 
     /// Whether the range is non-empty and lies within a chunk of this size.
-    #[must_use]
     pub fn are_in(&self, chunk_bytes: u32) -> bool {
         !self.blocks.is_empty() && self.blocks.end <= Self::all_of(chunk_bytes).blocks.end
     }

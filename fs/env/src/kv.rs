@@ -49,7 +49,6 @@ impl Batch {
     }
 
     /// Whether the batch has no writes.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
@@ -187,7 +186,6 @@ struct Memory {
 
 impl MemoryKv {
     /// An empty store.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
@@ -203,7 +201,6 @@ impl MemoryKv {
     }
 
     /// Number of batches that a crash could lose.
-    #[must_use]
     pub fn unflushed(&self) -> usize {
         self.lock().pending.len()
     }

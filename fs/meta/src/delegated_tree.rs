@@ -83,7 +83,6 @@ impl DelegatedTree {
     pub const RECORD_BYTES: usize = rows::INODE_BYTES;
 
     /// Creates an empty copy.
-    #[must_use]
     pub fn new(fs: FsId, session: SessionId, shard: ShardId, shard_count: u16) -> Self {
         let keys = Keys(StatePrefix::FIRST, shard);
         Self {
@@ -154,13 +153,11 @@ impl DelegatedTree {
     }
 
     /// The owners under which writes to a file in the copy are granted.
-    #[must_use]
     pub fn grant_owners(&self, ino: InodeId) -> Option<Owners> {
         self.rows.record(ino).map(|inode| quota::grant_owners(inode))
     }
 
     /// Whether the inode is in the copy and none of its owners is known to be short of quota budget.
-    #[must_use]
     pub fn may_grow(&self, ino: InodeId) -> bool {
         self.rows.record(ino).is_some() && self.owners(ino).all(|owner| !self.over.contains(&owner))
     }
@@ -171,31 +168,26 @@ impl DelegatedTree {
     }
 
     /// Whether a directory is delegated.
-    #[must_use]
     pub fn has_directory(&self, dir: InodeId) -> bool {
         self.directories.contains(&dir)
     }
 
     /// Whether an inode is in the copy: a delegated directory, or a file created or acquired in one.
-    #[must_use]
     pub fn knows(&self, ino: InodeId) -> bool {
         self.rows.record(ino).is_some()
     }
 
     /// The attributes of an inode in the copy.
-    #[must_use]
     pub fn attr(&self, ino: InodeId) -> Option<Attr> {
         self.rows.record(ino).map(|inode| inode.attr)
     }
 
     /// Whether the session has opened the inode locally.
-    #[must_use]
     pub fn is_open(&self, ino: InodeId) -> bool {
         self.opens.is_open(self.fs, ino)
     }
 
     /// Looks up a name in a delegated directory.
-    #[must_use]
     pub fn find(&self, dir: InodeId, name: &[u8]) -> Option<InodeId> {
         if !self.has_directory(dir) {
             return None;
@@ -275,13 +267,11 @@ impl DelegatedTree {
     }
 
     /// Whether a file is in the copy with its extents.
-    #[must_use]
     pub fn has_full_file(&self, ino: InodeId) -> bool {
         self.is_file(ino) && !self.thin.contains(&ino)
     }
 
     /// The size of the copy in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.rows.bytes()
     }
@@ -304,7 +294,6 @@ impl DelegatedTree {
     }
 
     /// Describes the entries kept for a directory that was [left](Self::leave_directory).
-    #[must_use]
     pub fn known_names(&self, dir: InodeId) -> Option<CachedEntries> {
         self.left.iter().find(|(left, _)| *left == dir).map(|(_, known)| *known)
     }

@@ -50,7 +50,6 @@ pub struct Walk {
 
 impl Walk {
     /// Starts listing after a directory-wide cookie. Collects at most `limit` entries, and at least one if any remain.
-    #[must_use]
     pub fn new(after: u64, limit: u32) -> Self {
         Self { after, limit: limit.max(1), entries: Vec::new(), over: None }
     }
@@ -90,7 +89,6 @@ impl Walk {
     }
 
     /// The entries, and whether there are no more.
-    #[must_use]
     pub fn page(self) -> Page {
         (self.entries, self.over == Some(true))
     }
@@ -102,7 +100,6 @@ fn end_of(part: usize) -> u64 {
 }
 
 /// The reads that fetch the entries after a directory-wide cookie.
-#[must_use]
 pub fn turn(layout: &Layout, after: u64, limit: u32) -> NextReads {
     let parts = layout.parts.len();
     let (part, after) = place_in_part(after);
@@ -123,7 +120,6 @@ pub fn turn(layout: &Layout, after: u64, limit: u32) -> NextReads {
 
 /// Merges the pages of a [`NextReads::Moved`] into at most `limit` entries. Also returns the cookie to continue from, or
 /// `None` if this page ends here and the next one continues after its last entry.
-#[must_use]
 pub fn merge(pages: Vec<Page>, limit: u32) -> (Vec<DirEntry>, Option<u64>) {
     let unfinished = pages.iter().filter(|(_, end)| !end);
     let known_to = unfinished.filter_map(|(entries, _)| entries.last().map(|entry| entry.cookie)).min();
@@ -138,7 +134,6 @@ pub fn merge(pages: Vec<Page>, limit: u32) -> (Vec<DirEntry>, Option<u64>) {
 }
 
 /// Converts the page of a [`NextReads::Added`] to directory-wide cookies. The result is as for [`merge`].
-#[must_use]
 pub fn added(part: usize, (mut entries, end): Page) -> (Vec<DirEntry>, Option<u64>) {
     entries.iter_mut().for_each(|entry| entry.cookie = cookie_in_whole(part, entry.cookie));
     // Treat an empty page as the last one, or it would be requested forever.

@@ -6,13 +6,11 @@ use forebay_types::{FileKind, InodeId};
 use forebay_wire::meta::{MutateOp, PeerAction, ReadOp};
 
 /// The inode that a read names and whose state its reply reveals.
-#[must_use]
 pub fn revealed_inode(op: &ReadOp) -> Option<InodeId> {
     op.inode().filter(|_| !matches!(op, ReadOp::Close { .. } | ReadOp::Class { .. } | ReadOp::Charge { .. }))
 }
 
 /// Whether a mutation only commits written data, and so does not wait for range leases.
-#[must_use]
 pub fn is_commit(op: &MutateOp) -> bool {
     match op {
         MutateOp::Replay(replay) => replay.ops.iter().all(|it| is_commit(&it.logged.op)),
@@ -21,7 +19,6 @@ pub fn is_commit(op: &MutateOp) -> bool {
 }
 
 /// The inodes on which a mutation conflicts with another session's write-back or delegation.
-#[must_use]
 pub fn written(op: &MutateOp) -> Vec<InodeId> {
     match op {
         // A new link does not change the file's data.
@@ -40,7 +37,6 @@ pub fn written(op: &MutateOp) -> Vec<InodeId> {
 }
 
 /// The names by which a mutation may move or remove directories.
-#[must_use]
 pub fn moved(op: &MutateOp) -> Vec<(InodeId, &[u8])> {
     match op {
         MutateOp::Rmdir { parent, name, .. } => vec![(*parent, name)],
@@ -52,7 +48,6 @@ pub fn moved(op: &MutateOp) -> Vec<(InodeId, &[u8])> {
 }
 
 /// The inodes that a client's operation log creates.
-#[must_use]
 pub fn made_by_client(op: &MutateOp) -> BTreeSet<InodeId> {
     match op {
         MutateOp::Logged { ops } => ops.iter().filter_map(|logged| logged.ino).collect(),
@@ -61,7 +56,6 @@ pub fn made_by_client(op: &MutateOp) -> BTreeSet<InodeId> {
 }
 
 /// The number of entries that a client's operation log changes, per directory.
-#[must_use]
 pub fn changes_per_directory(op: &MutateOp) -> BTreeMap<InodeId, u32> {
     let mut names = BTreeMap::new();
     let MutateOp::Logged { ops } = op else { return names };
@@ -79,7 +73,6 @@ pub fn changes_per_directory(op: &MutateOp) -> BTreeMap<InodeId, u32> {
 }
 
 /// The directory that a transaction step acts on, if any.
-#[must_use]
 pub fn directory_of(action: &PeerAction) -> Option<InodeId> {
     match action {
         PeerAction::KillDirectory { ino }

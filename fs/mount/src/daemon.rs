@@ -47,7 +47,6 @@ pub struct MountRequest {
     pub source: MountSource,
     /// The directory to mount on.
     pub mountpoint: PathBuf,
-    /// The mount options.
     pub options: MountOptions,
 }
 

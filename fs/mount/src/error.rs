@@ -22,33 +22,22 @@ pub enum MountError {
     /// An option is unknown or has an invalid value.
     #[error("mount option '{option}' {reason}")]
     Option {
-        /// The option.
         option: String,
         /// What is wrong, and what would be right.
         reason: String,
     },
     /// The mountpoint cannot be used.
     #[error("{}: {source}; it must be a directory that exists", mountpoint.display())]
-    Mountpoint {
-        /// The mountpoint.
-        mountpoint: PathBuf,
-        /// The OS error.
-        source: io::Error,
-    },
+    Mountpoint { mountpoint: PathBuf, source: io::Error },
     /// There is nothing to remount.
     #[error("no Forebay filesystem is mounted at {}: mount it without the option remount", mountpoint.display())]
-    NotMounted {
-        /// The mountpoint.
-        mountpoint: PathBuf,
-    },
+    NotMounted { mountpoint: PathBuf },
     /// The source's subdirectory cannot be mounted.
     #[error("/{path} in filesystem '{filesystem}': {source}; name a directory that exists, not a symlink to it")]
     Subdirectory {
         /// The path below the filesystem's root.
         path: String,
-        /// The filesystem.
         filesystem: String,
-        /// The cause.
         source: Box<ClientError>,
     },
     /// The export rule does not allow the source.
@@ -57,7 +46,6 @@ pub enum MountError {
          HOSTS/{filesystem}{path}, or have an administrator change the rule with 'forebay fs access'"
     )]
     OutsideExport {
-        /// The filesystem.
         filesystem: String,
         /// The rule's number.
         rule: u32,
@@ -67,7 +55,6 @@ pub enum MountError {
     /// The mountpoint already has a mount.
     #[error("{} is in use: {what} ({fstype}) is mounted there; umount it first", mountpoint.display())]
     InUse {
-        /// The mountpoint.
         mountpoint: PathBuf,
         /// The existing mount's source.
         what: String,
@@ -80,7 +67,6 @@ pub enum MountError {
         mountpoint = mountpoint.display()
     )]
     Dead {
-        /// The mountpoint.
         mountpoint: PathBuf,
         /// The dead mount's source.
         what: String,
@@ -88,14 +74,12 @@ pub enum MountError {
     /// The cluster's key cannot be used.
     #[error("{source} (mount option key=FILE names another)")]
     Key {
-        /// The cause.
         #[from]
         source: KeyError,
     },
     /// The cluster refused the mount or is unreachable.
     #[error("{source}{remedy}")]
     Cluster {
-        /// The cause.
         source: ClientError,
         /// The remedy; empty if the cause already gives one.
         remedy: &'static str,
@@ -106,46 +90,25 @@ pub enum MountError {
          space",
         dir.display()
     )]
-    Cache {
-        /// The directory.
-        dir: PathBuf,
-        /// The OS error.
-        source: io::Error,
-    },
+    Cache { dir: PathBuf, source: io::Error },
     /// The FUSE mount failed.
     #[error("{} cannot be mounted: {source}{remedy}", mountpoint.display())]
-    Fuse {
-        /// The mountpoint.
-        mountpoint: PathBuf,
-        /// The OS error.
-        source: io::Error,
-        /// The remedy.
-        remedy: &'static str,
-    },
+    Fuse { mountpoint: PathBuf, source: io::Error, remedy: &'static str },
     /// Another daemon is serving the node socket.
     #[error(
         "{} is served by another forebay-client: give this mount the option node_socket=none, or a path of its \
          own",
         socket.display()
     )]
-    SocketTaken {
-        /// The socket.
-        socket: PathBuf,
-    },
+    SocketTaken { socket: PathBuf },
     /// The node socket cannot be created.
     #[error("{}: {source}; choose another path with the mount option node_socket=PATH, or use node_socket=none", socket.display())]
-    Socket {
-        /// The socket.
-        socket: PathBuf,
-        /// The OS error.
-        source: io::Error,
-    },
+    Socket { socket: PathBuf, source: io::Error },
     /// The daemon cannot be started.
     #[error("{what}: {source}")]
     Start {
         /// The step that failed.
         what: String,
-        /// The OS error.
         source: io::Error,
     },
     /// The background daemon reported a failure.
@@ -161,15 +124,11 @@ pub enum MountError {
         pid: u32,
         /// How long the launcher waited.
         seconds: u64,
-        /// Its log.
         log: PathBuf,
     },
     /// The final flush failed.
     #[error("some data could not be flushed before unmounting: {source}")]
-    Flush {
-        /// The cause.
-        source: ClientError,
-    },
+    Flush { source: ClientError },
     /// The daemon has exited after a panic.
     #[error("a bug ended the mount: {text}; unmount it, mount it again, and report this message")]
     Panicked {
@@ -188,17 +147,11 @@ pub enum MountError {
     Datasets {
         /// Its mountpoint.
         dir: PathBuf,
-        /// The cause.
         source: io::Error,
     },
     /// The cache directory cannot hold passthrough copies.
     #[error("no passthrough to files in {}: {source}; cache= has to name a directory of a local filesystem, such as ext4, xfs or tmpfs, and not of an overlay", dir.display())]
-    Passthrough {
-        /// The directory.
-        dir: PathBuf,
-        /// The OS error.
-        source: io::Error,
-    },
+    Passthrough { dir: PathBuf, source: io::Error },
 }
 
 /// Exit code of mount(8) for a failed mount.
@@ -208,7 +161,6 @@ const WRONG_USAGE: u8 = 1;
 
 impl MountError {
     /// The process's exit code, as mount(8) documents it.
-    #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Source { .. } | Self::Option { .. } => WRONG_USAGE,

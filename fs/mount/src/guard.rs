@@ -110,7 +110,6 @@ pub(crate) async fn until_replaceable(guard: u32) -> io::Result<()> {
 }
 
 /// Returns the daemon's pid if this process was started as a guard.
-#[must_use]
 pub fn daemon_to_guard() -> Option<u32> {
     CAN_GUARD.store(true, Ordering::Relaxed);
     let mut arguments = std::env::args_os();

@@ -36,7 +36,6 @@ pub struct MountEntry {
     pub read_only: bool,
     /// Whether it runs no programs.
     pub no_exec: bool,
-    /// The mountpoint.
     pub mountpoint: PathBuf,
     /// Filesystem type, such as `ext4`.
     pub fstype: String,
@@ -157,7 +156,6 @@ impl MountEntry {
     }
 
     /// Returns up to 8 processes that have open files or their working directory in the mount, as `pid (name)`.
-    #[must_use]
     pub fn holders(&self) -> Vec<String> {
         const MOST: usize = 8;
         let Ok(processes) = std::fs::read_dir("/proc") else { return Vec::new() };

@@ -73,7 +73,6 @@ struct Arguments {
 
 /// Whether a process that was started under `name` is meant to be the client. In a restart any name will do, because the
 /// administrator chooses the file, and the arguments are those of the first program.
-#[must_use]
 pub fn is_meant(name: &str) -> bool {
     [NAME, "forebay-guard", "mount.", "umount."].iter().any(|start| name.starts_with(start))
         || restart::is_in_progress()

@@ -13,7 +13,6 @@ use crate::{MountError, MountOptions};
 const OF_KERNEL: [&str; 6] = ["user_id", "group_id", "default_permissions", "allow_other", "blksize", "max_read"];
 
 /// Whether a list of options asks for a remount.
-#[must_use]
 pub fn is_requested(list: &str) -> bool {
     list.split(',').any(|option| option == "remount")
 }

@@ -37,9 +37,7 @@ pub enum SyncError {
     /// Some data may not be durable.
     #[error("cannot flush {}: {source}; {remedy}", mountpoint.display())]
     Flush {
-        /// The mountpoint.
         mountpoint: PathBuf,
-        /// The OS error.
         source: io::Error,
         /// What to do.
         remedy: &'static str,
@@ -85,7 +83,6 @@ fn sync_one(mountpoint: PathBuf) -> Result<PathBuf, SyncError> {
 }
 
 /// Returns the arguments if this process was started as the helper of umount(8): the mountpoint, then flags.
-#[must_use]
 pub fn helper_arguments() -> Option<Vec<OsString>> {
     let mut arguments = std::env::args_os();
     let name = PathBuf::from(arguments.next()?);

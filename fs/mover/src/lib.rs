@@ -148,7 +148,6 @@ impl Drop for Ending {
 
 impl Mover {
     /// Creates the mover service of the host `host_name`. Sessions and tiers are opened on first use.
-    #[must_use]
     pub fn new(cluster: Cluster, host_name: String, key: ClusterKey, limits: TransferLimits) -> Arc<Self> {
         Arc::new(Self {
             stores: Arc::new(Stores::of_mover(cluster, host_name, key, limits)),
@@ -316,7 +315,6 @@ impl Mover {
     }
 
     /// The bytes that compactions of evicted packs have yet to copy, and their mean rate.
-    #[must_use]
     pub fn compaction_progress(&self) -> (u64, u64) {
         let mut all = lock(&self.stores.compactions);
         all.retain(|(task, _)| matches!(task.progress().state, TaskState::Running | TaskState::Retrying(_)));
@@ -337,7 +335,6 @@ impl Mover {
 }
 
 /// The filesystem on which a task works.
-#[must_use]
 pub fn fs_of(spec: &TaskSpec) -> FsId {
     match spec {
         TaskSpec::Import { fs, .. }

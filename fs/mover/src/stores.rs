@@ -55,13 +55,11 @@ pub struct Stores {
 
 impl Stores {
     /// Creates an empty set. `client` is the name of its sessions.
-    #[must_use]
     pub fn new(cluster: Cluster, client: String) -> Self {
         Self::with_limits(cluster, client, TransferLimits::LEAST)
     }
 
     /// Creates a set for other work of a host, which then also notices if it sees a copy of a directory tier.
-    #[must_use]
     pub fn on_host(cluster: Cluster, client: String, host_name: String) -> Self {
         Self { host_name: Some(host_name), ..Self::new(cluster, client) }
     }

@@ -22,7 +22,6 @@ impl TransferLimits {
 
     /// The largest multiple of [`Self::LEAST`] whose transfers from cold to hot fit `recall_bytes`, with no more writes
     /// than the drives can use.
-    #[must_use]
     pub fn new(recall_bytes: u64, drives: usize) -> Self {
         let Self { down_bytes, up_bytes, writes } = Self::LEAST;
         let (times, writes) = ((recall_bytes / down_bytes).max(1), u64::from(writes));

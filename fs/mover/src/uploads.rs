@@ -38,7 +38,6 @@ pub struct Repository {
 
 impl Repository {
     /// Returns the upload at `locator`. `tier` is the store at the locator's root.
-    #[must_use]
     pub fn new(tier: Tier, locator: Locator) -> Self {
         Self { tier, locator, key: None }
     }
@@ -55,7 +54,6 @@ impl Repository {
     }
 
     /// Where the upload is.
-    #[must_use]
     pub fn locator(&self) -> &Locator {
         &self.locator
     }

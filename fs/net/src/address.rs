@@ -5,7 +5,6 @@ pub const DEFAULT_PORT: u16 = 7440;
 
 /// Normalises a host to `host:port`, with [`DEFAULT_PORT`] if it has none and an IPv6 address in brackets. Returns
 /// `None` if it is invalid.
-#[must_use]
 pub fn host_address(host: &str) -> Option<String> {
     let bare_v6 = !host.starts_with('[') && host.matches(':').count() > 1;
     let (name, port) = match host.rsplit_once(':') {

@@ -99,13 +99,11 @@ pub enum AuthFailure {
 
 impl NetError {
     /// Whether the request may have been executed.
-    #[must_use]
     pub fn may_have_happened(&self) -> bool {
         matches!(self, Self::Unknown { .. })
     }
 
     /// Whether a retry may succeed without any intervention.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Unknown { .. } | Self::NotSent { .. })
     }

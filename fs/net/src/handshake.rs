@@ -49,7 +49,6 @@ pub enum Role {
 /// The identity of one end of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Endpoint {
-    /// Its role.
     pub role: Role,
     /// Its display name, truncated to [`NAME_MAX_BYTES`] when sent.
     pub name: String,

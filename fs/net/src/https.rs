@@ -21,7 +21,6 @@ pub struct Slot(Connections, IpAddr);
 
 impl Connections {
     /// Admits this many connections, and this many of them from one address.
-    #[must_use]
     pub fn new(total: usize, per_address: usize) -> Self {
         Self { open: Arc::default(), total, per_address }
     }

@@ -26,7 +26,6 @@ pub trait SharedMemory: Send + Sync {
 /// A position in shared memory.
 #[derive(Clone)]
 pub struct Destination {
-    /// The memory.
     pub memory: Arc<dyn SharedMemory>,
     /// The offset in it.
     pub at: usize,

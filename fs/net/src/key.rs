@@ -62,7 +62,6 @@ pub enum KeyError {
     Io {
         /// The file.
         path: PathBuf,
-        /// The OS error.
         source: std::io::Error,
     },
     /// Saving would overwrite an existing key.
@@ -127,7 +126,6 @@ impl ClusterKey {
     }
 
     /// Creates a key from raw bytes.
-    #[must_use]
     pub fn from_bytes(key: [u8; KEY_BYTES]) -> Self {
         Self::of(vec![key], None)
     }
@@ -156,25 +154,21 @@ impl ClusterKey {
     }
 
     /// Whether this is a credential instead of the cluster key.
-    #[must_use]
     pub fn is_credential(&self) -> bool {
         self.0.credential.is_some()
     }
 
     /// The key that this process proves under TLS.
-    #[must_use]
     pub fn public_key(&self) -> PublicKey {
         crate::tls::public_key(&self.private_key())
     }
 
     /// The line of a credential's file that makes it trust the hosts with the current cluster key.
-    #[must_use]
     pub fn host_line(&self) -> String {
         credential::host_line(&self.public_key())
     }
 
     /// The fingerprints of the keys, the current one first.
-    #[must_use]
     pub fn fingerprints(&self) -> Vec<String> {
         self.held().iter().map(fingerprint).collect()
     }
@@ -263,34 +257,29 @@ impl ClusterKey {
     }
 
     /// What [`Self::save`] writes. It contains the secret.
-    #[must_use]
     pub fn file_text(&self) -> String {
         self.0.credential.as_ref().map_or_else(|| file::text_of(&self.held()), Credential::text)
     }
 
     /// [`Self::derive`] from each key that is held, the current one first.
-    #[must_use]
     pub fn derive_each(&self, context: &str) -> Vec<[u8; 32]> {
         self.held().iter().map(|secret| blake3::derive_key(context, secret)).collect()
     }
 
     /// Derives a subkey from the current key. `context` is a constant string that names one purpose and is used for no
     /// other.
-    #[must_use]
     pub fn derive(&self, context: &str) -> [u8; 32] {
         blake3::derive_key(context, &self.current())
     }
 
     /// Derives a subkey from the current key, then from the other keys and from those that were retired since the
     /// process started. It is for signatures that outlive a connection, and must not be used to admit a peer.
-    #[must_use]
     pub fn derive_with_retired(&self, context: &str) -> Vec<[u8; 32]> {
         let ring = self.0.ring.borrow();
         ring.held.iter().chain(&ring.retired).map(|secret| blake3::derive_key(context, secret)).collect()
     }
 
     /// The keys that are held, and the incoming connections that were made with each.
-    #[must_use]
     pub fn status(&self) -> KeyStatus {
         let (held, problem) = (self.held(), lock(&self.0.problem).clone());
         let open = lock(&self.0.connections);

@@ -136,7 +136,6 @@ impl Server {
     }
 
     /// The listening address, with the port that was actually assigned.
-    #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.local
     }

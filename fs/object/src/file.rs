@@ -245,7 +245,6 @@ impl FileTier {
 
 impl ObjectMeta {
     /// The permission bits that a copy may have. The mode of a file with an ACL has more: its group's are the mask.
-    #[must_use]
     pub fn mode_limit(&self) -> u16 {
         self.metadata.get(MODE_LIMIT).and_then(|bits| u16::from_str_radix(bits, 8).ok()).unwrap_or(0o777)
     }

@@ -7,7 +7,6 @@ use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 
 /// Escapes all control characters, as in `\n` and `\u{1b}`. Applying it twice changes nothing more.
-#[must_use]
 pub fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
@@ -17,13 +16,11 @@ pub fn printable(text: &str) -> String {
 }
 
 /// Escapes all control characters except line feeds.
-#[must_use]
 pub fn printable_lines(text: &str) -> String {
     text.split('\n').map(printable).collect::<Vec<_>>().join("\n")
 }
 
 /// Escapes the control characters that JSON allows in strings: DEL and the C1 range. The value stays the same.
-#[must_use]
 pub fn printable_json(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     for c in json.chars() {
@@ -36,7 +33,6 @@ pub fn printable_json(json: &str) -> String {
 }
 
 /// Joins an error and its causes with colons. Omits a cause that the message before it already includes.
-#[must_use]
 pub fn with_causes(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     let (mut previous, mut next) = (text.clone(), error.source());

@@ -35,7 +35,6 @@ pub fn text(bytes: &[u8]) -> Result<String, NotText> {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} is not UTF-8 text at column {column}: save the file as UTF-8")]
 pub struct NotText {
-    /// The line.
     pub line: usize,
     /// The column, in characters.
     pub column: usize,

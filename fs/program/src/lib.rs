@@ -22,7 +22,6 @@ pub use manuals::write_manuals_if_requested;
 pub const COMMIT: &str = env!("FOREBAY_BUILT_COMMIT");
 
 /// Returns the text of `--version` after the program's name: the release, the commit and the protocol versions.
-#[must_use]
 pub fn version() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         let release = env!("CARGO_PKG_VERSION");
@@ -33,7 +32,6 @@ pub fn version() -> &'static str {
 }
 
 /// Returns the name under which this program was started, without its directory.
-#[must_use]
 pub fn name() -> String {
     let path = PathBuf::from(std::env::args_os().next().unwrap_or_default());
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()

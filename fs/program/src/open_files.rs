@@ -5,7 +5,6 @@ use std::fs;
 const DESCRIPTORS: &str = "/proc/self/fd";
 
 /// Returns the number of open file descriptors and their soft limit, or `None` if either is unknown.
-#[must_use]
 pub fn usage() -> Option<(u64, u64)> {
     // From Linux 6.2 on, the directory's size is the count. Reading it takes long with many connections.
     let open = match fs::metadata(DESCRIPTORS).ok()?.len() {

@@ -77,7 +77,6 @@ pub fn contain<T>(work: impl Future<Output = T>) -> impl Future<Output = Option<
 }
 
 /// Whether a test may inject panics into this process.
-#[must_use]
 pub fn injects() -> bool {
     INJECTIONS.is_some()
 }

@@ -43,13 +43,11 @@ impl Reading {
 
 impl Clock {
     /// A clock that knows of no gaps.
-    #[must_use]
     pub fn starting_at(Reading(slowest, _): Reading) -> Self {
         Self { now_s: slowest, gaps: Vec::new() }
     }
 
     /// The time of the last reading.
-    #[must_use]
     pub fn now_s(&self) -> i64 {
         self.now_s
     }
@@ -82,7 +80,6 @@ impl Clock {
     }
 
     /// The seconds that have certainly passed between `time_s` and the last reading.
-    #[must_use]
     pub fn since(&self, time_s: i64) -> u64 {
         let within = |(from, to): &(i64, i64)| self.now_s.min(*to).saturating_sub(time_s.max(*from)).max(0) as u64;
         within(&(i64::MIN, i64::MAX)) - self.gaps.iter().map(within).sum::<u64>()

@@ -281,9 +281,7 @@ pub struct Record {
     pub wait_s: u64,
     /// The policy's age and the filesystem's last restore. A list does not count if either has changed.
     pub terms: (u64, String),
-    /// Its files.
     pub files: u64,
-    /// Their bytes.
     pub bytes: u64,
     /// Whether it gets no more files.
     pub is_complete: bool,
@@ -292,9 +290,7 @@ pub struct Record {
 /// Some files of one owner.
 #[derive(Clone, Debug)]
 pub struct Batch {
-    /// The owner.
     pub uid: u32,
-    /// Its record.
     pub record: Record,
     /// When the owner was notified.
     pub told_s: Option<i64>,
@@ -309,13 +305,11 @@ pub struct Batch {
 
 impl Batch {
     /// Seconds until its files take their next step; `None` while the owner has not been notified.
-    #[must_use]
     pub fn left_s(&self, clock: &Clock) -> Option<u64> {
         self.told_s.map(|told_s| self.wait_s.saturating_sub(clock.since(told_s)))
     }
 
     /// Whether it waits for a mail.
-    #[must_use]
     pub fn is_untold(&self) -> bool {
         self.record.is_complete && self.told_s.is_none()
     }

@@ -71,7 +71,6 @@ pub struct File {
     pub path: Vec<u8>,
     /// Its attributes.
     pub attr: Attr,
-    /// Its directory.
     pub dir: InodeId,
     /// Its last use, which [`with_use`] fills in.
     pub last_use: LastUse,
@@ -81,13 +80,11 @@ pub struct File {
 
 impl File {
     /// Its path as text.
-    #[must_use]
     pub fn shown(&self) -> String {
         String::from_utf8_lossy(&self.path).into_owned()
     }
 
     /// Its bytes that are not in a cold tier only.
-    #[must_use]
     pub fn hot_bytes(&self) -> u64 {
         self.attr.allocated_bytes.saturating_sub(self.attr.cold_bytes)
     }
@@ -109,9 +106,7 @@ pub struct LastUse {
 /// A directory that could not be read.
 #[derive(Debug)]
 pub struct Failure {
-    /// Its path.
     pub path: String,
-    /// The cause.
     pub error: ClientError,
 }
 
@@ -167,7 +162,6 @@ pub struct Walk {
 
 impl Walk {
     /// A walk below `paths`, which leaves out the files and directories at `exempt` too, also after a rename.
-    #[must_use]
     pub fn new(paths: &[String], exempt: &[String], skips: Skips) -> Self {
         let stack = paths.iter().map(|path| Cursor::towards(path.as_bytes())).collect();
         Self { skips, exempt: exempt.to_vec(), stack, found: Vec::new() }

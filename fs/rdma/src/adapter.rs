@@ -78,7 +78,6 @@ impl Adapter {
     }
 
     /// Whether half of the queue pairs that the pool has room for exist.
-    #[must_use]
     pub fn is_crowded(&self) -> bool {
         self.pairs.load(Ordering::Relaxed) >= most_pairs() / 2
     }

@@ -33,7 +33,6 @@ pub enum VerbsError {
     /// Another user could have replaced the library.
     #[error("{library} is not loaded because other users can change {path}: chown it to root and chmod go-w it")]
     Untrusted {
-        /// The library.
         library: PathBuf,
         /// The library or a directory above it.
         path: PathBuf,
@@ -41,7 +40,6 @@ pub enum VerbsError {
     /// The dynamic loader refused the library.
     #[error("{library} cannot be loaded: {reason}; it needs libibverbs and librdmacm")]
     Load {
-        /// The library.
         library: PathBuf,
         /// What the loader said.
         reason: String,
@@ -49,11 +47,9 @@ pub enum VerbsError {
     /// The library belongs to another release.
     #[error("{library} has interface version {theirs}, this program {ours}: install both from one release")]
     Version {
-        /// The library.
         library: PathBuf,
         /// Its version.
         theirs: u32,
-        /// Ours.
         ours: u32,
     },
     /// The buffer pool could not be pinned.

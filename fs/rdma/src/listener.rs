@@ -34,7 +34,6 @@ impl Listener {
     }
 
     /// The addresses at which peers can connect.
-    #[must_use]
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
@@ -59,13 +58,11 @@ pub struct ConnectRequest {
 
 impl ConnectRequest {
     /// What the peer sent with the request.
-    #[must_use]
     pub fn private_data(&self) -> &PrivateData {
         &self.private_data
     }
 
     /// [`Adapter::is_crowded`] of the listener's adapter.
-    #[must_use]
     pub fn is_crowded(&self) -> bool {
         self.adapter.is_crowded()
     }

@@ -50,7 +50,6 @@ impl Target {
     ///
     /// # Panics
     /// The target is smaller.
-    #[must_use]
     pub fn into_bytes(mut self, len: usize) -> Bytes {
         self.0.advance(len);
         self.0.freeze()
@@ -126,7 +125,6 @@ impl QueuePair {
 
     /// The same bytes in registered memory, copied only if they are elsewhere, and their address for the peer. Returns
     /// `None` if the pool has no room for the copy.
-    #[must_use]
     pub fn registered(&self, data: Bytes) -> Option<(Bytes, Remote)> {
         let data = if BufferPool::global().contains(&data) {
             data
@@ -140,7 +138,6 @@ impl QueuePair {
     }
 
     /// `len` bytes for the peer to write into, and their address. Returns `None` if the pool has no room.
-    #[must_use]
     pub fn target(&self, len: usize) -> Option<(Target, Remote)> {
         let mut buffer = take(len)?;
         let remote = self.remote(buffer.unfilled());

@@ -63,7 +63,6 @@ pub struct HostConfig {
     pub name: String,
     /// The listen address. Port 0 selects any free port.
     pub listen: SocketAddr,
-    /// The cluster's key.
     pub key: ClusterKey,
     /// The file with the master key. Only encrypted filesystems need it.
     pub master_key: PathBuf,
@@ -90,7 +89,6 @@ pub enum HostError {
     Io {
         /// The operation that failed.
         what: String,
-        /// The underlying error.
         source: std::io::Error,
     },
     /// The key file cannot be used.
@@ -226,7 +224,6 @@ impl Host {
     }
 
     /// Returns the address that the host listens on.
-    #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.server.local_addr()
     }

@@ -63,7 +63,6 @@ pub struct Arguments {
 
 impl Arguments {
     /// The file that describes the host's last panic.
-    #[must_use]
     pub fn panic_record(&self) -> PathBuf {
         self.dir.join(crate::PANIC_RECORD)
     }

@@ -563,7 +563,6 @@ pub struct Outcome {
 
 /// Runs the metadata simulation for a seed. With an injected bug, splits and writes are enabled only if the bug
 /// concerns them, so that it shows quickly.
-#[must_use]
 pub fn run(seed: u64, bug: Option<InjectedBug>) -> Outcome {
     let reach = match bug {
         None => FeatureLevel::Ranges,
@@ -575,13 +574,11 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> Outcome {
 }
 
 /// Runs the metadata simulation with no faults except daemons killed one at a time.
-#[must_use]
 pub fn run_killed(seed: u64) -> Outcome {
     World::with_profile(seed, None, Faults::only_kills).run()
 }
 
 /// [`run`] with programs that mostly look names up, on clients that prefetch them.
-#[must_use]
 pub fn run_lookups(seed: u64) -> Outcome {
     let profile = |drawn: Faults| {
         let all = drawn.with(FeatureLevel::Offers, seed);
@@ -591,7 +588,6 @@ pub fn run_lookups(seed: u64) -> Outcome {
 }
 
 /// [`run`] with programs that reserve space in files, on clients that request delegations.
-#[must_use]
 pub fn run_reservations(seed: u64) -> Outcome {
     let profile = |drawn: Faults| {
         let all = drawn.with(FeatureLevel::Offers, seed);
@@ -601,7 +597,6 @@ pub fn run_reservations(seed: u64) -> Outcome {
 }
 
 /// [`run`] with clients that mostly write one file, while its leader keeps changing.
-#[must_use]
 pub fn run_shared_file(seed: u64, bug: Option<InjectedBug>) -> Outcome {
     let profile = |drawn: Faults| {
         let all = drawn.with(FeatureLevel::Ranges, seed).with_shared_file();
@@ -611,37 +606,31 @@ pub fn run_shared_file(seed: u64, bug: Option<InjectedBug>) -> Outcome {
 }
 
 /// [`run`] with snapshots, which are taken, given up and deleted under the same faults.
-#[must_use]
 pub fn run_snapshots(seed: u64, bug: Option<InjectedBug>) -> Outcome {
     World::with_profile(seed, bug, |drawn| drawn.with(FeatureLevel::Ranges, seed).with_snapshots(seed)).run()
 }
 
 /// [`run`] without lease offers, so that older regression seeds replay unchanged.
-#[must_use]
 pub fn run_unoffered(seed: u64) -> Outcome {
     World::new(seed, None, FeatureLevel::Writes).run()
 }
 
 /// [`run`] without file writes, so that older regression seeds replay unchanged.
-#[must_use]
 pub fn run_unwritten(seed: u64) -> Outcome {
     World::new(seed, None, FeatureLevel::Splits).run()
 }
 
 /// [`run`] without directory splits, so that older regression seeds replay unchanged.
-#[must_use]
 pub fn run_unsplit(seed: u64) -> Outcome {
     World::new(seed, None, FeatureLevel::Delegation).run()
 }
 
 /// [`run`] with only undelegated namespace operations, so that older regression seeds replay unchanged.
-#[must_use]
 pub fn run_names(seed: u64) -> Outcome {
     World::new(seed, None, FeatureLevel::Names).run()
 }
 
 /// [`run_names`] with wall clocks that are up to an hour wrong, so that a shard's time steps with every leader change.
-#[must_use]
 pub fn run_wrong_clocks(seed: u64) -> Outcome {
     let profile = |drawn: Faults| Faults {
         hosts: drawn.hosts.max(3),

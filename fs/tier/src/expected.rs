@@ -26,45 +26,38 @@ pub struct Expected {
 
 impl Expected {
     /// The record of an object with these hashes.
-    #[must_use]
     pub fn new(object: &ObjectRef, hashes: &Hashes) -> Self {
         let (key, etag) = (Some(object.key.clone()), object.etag.clone());
         Self { key, etag, blake3: hashes.blake3(), blocks: hashes.blocks_text() }
     }
 
     /// Decodes a record, or an [`Origin`](crate::origin::Origin) that has a hash. Returns `None` for anything else.
-    #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
         serde_json::from_slice(value).ok()
     }
 
     /// Encodes the record as JSON.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings always serialize")
     }
 
     /// Whether the record is about this object.
-    #[must_use]
     pub fn describes(&self, object: &ObjectRef) -> bool {
         object.etag == self.etag && self.key.as_ref().is_none_or(|key| *key == object.key)
     }
 
     /// The hashes of an object, if the record is about it.
-    #[must_use]
     pub fn hashes_of(&self, object: &ObjectRef) -> Option<Hashes> {
         self.describes(object).then(|| Hashes::decode(object.object_bytes, &self.blake3, &self.blocks))?
     }
 }
 
 /// The error for an object that differs from its hash.
-#[must_use]
 pub fn damaged(url: String) -> TierError {
     TierError::Verify { url, reason: format!("{DIFFERS}, in its store or of an earlier read") }
 }
 
 /// Whether [`damaged`] has made an error.
-#[must_use]
 pub fn is_damaged(error: &TierError) -> bool {
     matches!(error, TierError::Verify { reason, .. } if reason.starts_with(DIFFERS))
 }

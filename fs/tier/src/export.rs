@@ -17,7 +17,6 @@ const NAMES_MAX: u32 = 100;
 pub const ABANDONED: &str = "user.forebay.abandoned";
 
 /// The value with which [`ABANDONED`] is in force: the modification time, so that any later write voids it.
-#[must_use]
 pub fn abandoned_value(file: &Attr) -> String {
     format!("{}.{:09}", file.mtime.secs, file.mtime.nanos)
 }
@@ -33,14 +32,12 @@ impl Digest {
     }
 
     /// BLAKE3 of all bytes so far, in hexadecimal.
-    #[must_use]
     pub fn text(&self) -> String {
         self.0.finalize().to_hex().to_string()
     }
 }
 
 /// Whether `user` may read a file, based on its owner, group and mode. The operator (`None`) and root always may.
-#[must_use]
 pub fn may_read(attr: &Attr, user: Option<&TierUser>) -> bool {
     let Some(user) = user.filter(|user| user.uid != 0) else { return true };
     let shift = match user.uid == attr.uid {
@@ -61,7 +58,6 @@ pub struct Keys {
 
 impl Keys {
     /// The keys for an export whose root has this kind.
-    #[must_use]
     pub fn new(kind: FileKind, prefix: &str) -> Self {
         let prefix = name::trim(prefix).to_owned();
         let beside = if kind == FileKind::Directory { prefix.clone() } else { name::split(&prefix).0.to_owned() };
@@ -70,7 +66,6 @@ impl Keys {
 
     /// The keys for an output called `name`, with a version `suffix` added to the prefix. A single file keeps its name
     /// below a prefix that [is a directory](is_directory).
-    #[must_use]
     pub fn for_output(kind: FileKind, name: &str, prefix: &str, suffix: &str) -> Self {
         let versioned = format!("{}{suffix}", name::trim(prefix));
         if kind != FileKind::Directory && is_directory(prefix) {
@@ -80,34 +75,29 @@ impl Keys {
     }
 
     /// The key of a file, by its path below the root (empty for the root itself).
-    #[must_use]
     pub fn file(&self, path: &str) -> String {
         name::join(&self.prefix, path)
     }
 
     /// The key of the manifest or the marker.
-    #[must_use]
     pub fn beside(&self, key: &str) -> String {
         name::join(&self.beside, key)
     }
 
     /// The path to show in messages and in the manifest: relative to the root, or the file's own name if it is the
     /// root.
-    #[must_use]
     pub fn shown<'a>(&'a self, path: &'a str) -> &'a str {
         if path.is_empty() { name::split(&self.prefix).1 } else { path }
     }
 }
 
 /// Whether a destination prefix denotes a directory: it is empty or ends in `/`.
-#[must_use]
 pub fn is_directory(prefix: &str) -> bool {
     prefix.is_empty() || prefix.ends_with('/')
 }
 
 /// The suffixes to try, in order, until a name is free: none, `.TAG`, `.TAG.2` and so on. With an empty tag, only the
 /// first.
-#[must_use]
 pub fn suffixes(tag: &str) -> Vec<String> {
     let suffix = |n| match n {
         0 => String::new(),
@@ -118,14 +108,12 @@ pub fn suffixes(tag: &str) -> Vec<String> {
 }
 
 /// The name of a manifest or marker with a suffix, which goes before `.json`.
-#[must_use]
 pub fn with_suffix(name: &str, suffix: &str) -> String {
     name.strip_suffix(".json").map_or_else(|| format!("{name}{suffix}"), |stem| format!("{stem}{suffix}.json"))
 }
 
 /// Where a result goes below the destination. A top-level name that is `reserved` for the export's own manifest or
 /// marker gets `.earlier` added. So does a name that an earlier export renamed, so that no two results share a path.
-#[must_use]
 pub fn set_aside(path: &str, reserved: [&str; 2]) -> String {
     let (first, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
     let collides = |name: &str| {

@@ -12,7 +12,6 @@ use forebay_wire::tier::{TaskSpec, TierError, WarmStep};
 const HOLD_MAX_MS: u32 = 120_000;
 
 /// Whether a task writes to the tier `fenced` of filesystem `of`, or can leave files with data in it.
-#[must_use]
 pub fn uses(spec: &TaskSpec, of: FsId, fenced: TierId) -> bool {
     match spec {
         TaskSpec::Import { tier, .. } | TaskSpec::Export { tier, .. } => site_tier(*tier) == fenced,

@@ -23,7 +23,6 @@ pub fn parse(pattern: &str) -> Result<Glob, TierError> {
 
 /// Returns a pattern for the relative key `path` that can be typed in a directive or a shell. It has a `?` for each
 /// character that would need quoting or cannot be typed.
-#[must_use]
 pub fn pattern_for(path: &str) -> String {
     let mut pattern = String::from("/");
     for c in path.chars() {

@@ -22,13 +22,11 @@ pub const TEXT_MAX_BYTES: usize = (BLOCKS_MAX * size_of::<PartHash>()).div_ceil(
 pub type PartHash = [u8; 32];
 
 /// The size of the blocks of a range of `len` bytes.
-#[must_use]
 pub fn block_bytes(len: u64) -> u64 {
     len.div_ceil(BLOCKS_MAX as u64).next_power_of_two().max(BLOCK_MIN_BYTES)
 }
 
 /// Hashes a part of an object, but not all of it. Its offset must be a multiple of a power of two that it does not exceed.
-#[must_use]
 pub fn hash_part(offset: u64, data: &[impl AsRef<[u8]>]) -> PartHash {
     let mut hasher = blake3::Hasher::new();
     hasher.set_input_offset(offset);
@@ -65,7 +63,6 @@ impl Hashes {
     }
 
     /// The hashes of an object from those of two or more parts, whose size is a power of two. `None` if they cannot be.
-    #[must_use]
     pub fn of_parts(size: u64, blocks: Vec<PartHash>) -> Option<Self> {
         let count = Some(blocks.len() as u64).filter(|count| *count >= 2)?;
         let block_bytes = size.div_ceil(count).next_power_of_two();
@@ -80,7 +77,6 @@ impl Hashes {
     }
 
     /// Decodes [`Self::blake3`] and [`Self::blocks_text`]. Blocks that do not add up to the first are left out.
-    #[must_use]
     pub fn decode(size: u64, blake3: &str, blocks: &str) -> Option<Self> {
         let whole: PartHash = blake3::Hash::from_hex(blake3).ok()?.into();
         let blocks = BASE64_STANDARD.decode(blocks).unwrap_or_default();
@@ -89,13 +85,11 @@ impl Hashes {
     }
 
     /// BLAKE3 of the object, in hexadecimal.
-    #[must_use]
     pub fn blake3(&self) -> String {
         blake3::Hash::from(merge(&self.blocks, true)).to_hex().to_string()
     }
 
     /// The blocks' hashes in Base64. Empty if the object is one block.
-    #[must_use]
     pub fn blocks_text(&self) -> String {
         if self.is_one_block() { String::new() } else { BASE64_STANDARD.encode(self.blocks.as_flattened()) }
     }
@@ -111,13 +105,11 @@ impl Hashes {
     }
 
     /// Whether there is only the hash of a whole object.
-    #[must_use]
     pub fn is_one_block(&self) -> bool {
         self.range.offset == 0 && self.blocks.len() == 1
     }
 
     /// The size of each block but the last.
-    #[must_use]
     pub fn block_bytes(&self) -> u64 {
         self.block_bytes
     }
@@ -132,14 +124,12 @@ impl Hashes {
     }
 
     /// Extends a range to whole blocks.
-    #[must_use]
     pub fn cover(&self, range: ByteRange) -> ByteRange {
         let end = range.end().next_multiple_of(self.block_bytes).min(self.range.end());
         ByteRange::between(range.offset - range.offset % self.block_bytes, end.max(range.end()))
     }
 
     /// Whether `data` is what these hashes say of the whole blocks from `offset` on.
-    #[must_use]
     pub fn matches(&self, offset: u64, data: &[u8]) -> bool {
         let range = ByteRange::new(offset, data.len() as u64);
         if self.cover(range) != range || range.intersect(self.range) != Some(range) {
@@ -153,7 +143,6 @@ impl Hashes {
     }
 
     /// Whether `finer` has the hashes of one of these blocks.
-    #[must_use]
     pub fn includes(&self, finer: &Self) -> bool {
         let top = merge(&finer.blocks, self.is_one_block());
         self.blocks_of(finer.range).eq([(finer.range, &top)])
@@ -171,7 +160,6 @@ pub struct BlockDigest {
 
 impl BlockDigest {
     /// Begins with the first byte of `range`.
-    #[must_use]
     pub fn new(range: ByteRange) -> Self {
         let (block_bytes, mut block) = (block_bytes(range.len), blake3::Hasher::new());
         block.set_input_offset(range.offset);
@@ -194,7 +182,6 @@ impl BlockDigest {
     }
 
     /// The hashes, once all data has been taken.
-    #[must_use]
     pub fn finish(&self) -> Hashes {
         let mut done = self.done.clone();
         if done.range.offset == 0 && done.blocks.is_empty() {
@@ -216,13 +203,11 @@ pub struct Seen {
 
 impl Seen {
     /// Begins with nothing of this object.
-    #[must_use]
     pub fn new(object: &ObjectRef) -> Self {
         Self { object: ObjectRef { offset: 0, ..object.clone() }, nodes: BTreeMap::new() }
     }
 
     /// Hashes the smallest blocks that are whole in `data`, which was read at the offset of `object`.
-    #[must_use]
     pub fn of_part(object: &ObjectRef, data: &[u8]) -> Self {
         let (mut seen, first) = (Self::new(object), object.offset.next_multiple_of(BLOCK_MIN_BYTES));
         let aligned = data.get((first - object.offset) as usize..).unwrap_or_default();
@@ -259,7 +244,6 @@ impl Seen {
     }
 
     /// The object's hashes, if all of it has been seen and it has several blocks.
-    #[must_use]
     pub fn finish(&self) -> Option<Hashes> {
         let (size, block_bytes) = (self.object.object_bytes, block_bytes(self.object.object_bytes));
         let block = |index: u64| self.nodes.get(&(index * block_bytes + block_bytes / 2)).copied();

@@ -33,26 +33,22 @@ impl Selection {
     }
 
     /// Whether a relative key is selected.
-    #[must_use]
     pub fn takes(&self, relative: &str) -> bool {
         let among = |globs: &[Glob]| globs.iter().any(|glob| glob.matches(relative));
         (self.include.is_empty() || among(&self.include)) && !among(&self.exclude)
     }
 
     /// Whether an `exclude` pattern matches a relative key.
-    #[must_use]
     pub fn excludes(&self, relative: &str) -> bool {
         self.exclude.iter().any(|glob| glob.matches(relative))
     }
 
     /// Whether the directory `path` is selected itself, so that it is created even if it stays empty.
-    #[must_use]
     pub fn takes_directory(&self, path: &str) -> bool {
         self.takes(&format!("{path}/"))
     }
 
     /// Whether anything below the directory `path` can be selected. The empty path is the root.
-    #[must_use]
     pub fn enters(&self, path: &str) -> bool {
         let is_included = self.include.is_empty() || self.include.iter().any(|glob| glob.may_match_below(path));
         path.is_empty() || (is_included && !self.exclude.iter().any(|glob| glob.matches_all_below(path)))
@@ -60,26 +56,22 @@ impl Selection {
 }
 
 /// Returns the mode of directories created for files of `mode`: execute is added wherever the files have read.
-#[must_use]
 pub fn directory_mode(mode: u16) -> u16 {
     mode & 0o777 | (mode & 0o444) >> 2
 }
 
 /// Returns the mode of an imported file whose source has the bits `source`. It is never writable or open to a class of
 /// users unless the import's `mode` is, and never set-id. The owner can always read it.
-#[must_use]
 pub fn file_mode(mode: u16, source: Option<u16>) -> u16 {
     source.map_or(mode, |source| (source | 0o400) & directory_mode(mode))
 }
 
 /// Like [`file_mode`], for a directory.
-#[must_use]
 pub fn restored_directory_mode(mode: u16, source: u16) -> u16 {
     (source | 0o500) & directory_mode(mode)
 }
 
 /// Returns the extents of a file that is backed by one whole object.
-#[must_use]
 pub fn extents(tier: TierId, key: &str, etag: &str, size_bytes: u64) -> Vec<Extent> {
     if size_bytes == 0 {
         return Vec::new();
@@ -103,7 +95,6 @@ pub enum Existing {
 
 /// Classifies an existing file from its attributes, some of its extents and its origin record. `wanted` is the object's
 /// tier, key, ETag and size.
-#[must_use]
 pub fn existing(attr: &Attr, found: &[Extent], origin: Option<&Origin>, wanted: (TierId, &str, &str, u64)) -> Existing {
     let (tier, key, etag, size_bytes) = wanted;
     match attr.kind {

@@ -6,7 +6,6 @@ use crate::manifest::SymlinkEntry;
 use crate::name;
 
 /// Returns the path that the text of the link at `path` names, or `None` if it is absolute or leaves the root.
-#[must_use]
 pub fn lexical(path: &str, target: &str) -> Option<String> {
     if target.starts_with('/') {
         return None;
@@ -25,7 +24,6 @@ pub fn lexical(path: &str, target: &str) -> Option<String> {
 }
 
 /// Returns the text of a link at `path` that leads to `to`. Both are below the same root.
-#[must_use]
 pub fn relative(path: &str, to: &str) -> String {
     let from: Vec<&str> = name::split(path).0.split('/').filter(|part| !part.is_empty()).collect();
     let to: Vec<&str> = to.split('/').filter(|part| !part.is_empty()).collect();
@@ -36,7 +34,6 @@ pub fn relative(path: &str, to: &str) -> String {
 
 /// Returns the text that an exported link needs in a copy of the export. That is its own, unless it reached its target
 /// through the job's scratch, which the copy lacks. `links` has the paths of all links of the export.
-#[must_use]
 pub fn portable_target(link: &SymlinkEntry, links: &HashSet<&str>) -> String {
     let Some(resolves_to) = &link.resolves_to else { return link.target.clone() };
     let works = |named: String| {

@@ -12,7 +12,6 @@ const REGULAR: u32 = 0o100_000;
 const NANOS: i128 = 1_000_000_000;
 
 /// Returns the metadata of a regular file, without its set-id bits.
-#[must_use]
 pub fn encode(mode: u16, mtime: Timestamp) -> BTreeMap<String, String> {
     let nanos = i128::from(mtime.secs) * NANOS + i128::from(mtime.nanos);
     let sign = if nanos < 0 { "-" } else { "" };
@@ -23,7 +22,6 @@ pub fn encode(mode: u16, mtime: Timestamp) -> BTreeMap<String, String> {
 }
 
 /// Returns the permission bits in an object's metadata. It also reads the decimal `st_mode` that s3fs writes.
-#[must_use]
 pub fn mode(metadata: &BTreeMap<String, String>) -> Option<u16> {
     let text = metadata.get(MODE)?;
     let mut readings = [8, 10].into_iter().filter_map(|radix| u32::from_str_radix(text, radix).ok());
@@ -31,7 +29,6 @@ pub fn mode(metadata: &BTreeMap<String, String>) -> Option<u16> {
 }
 
 /// Returns the modification time in an object's metadata.
-#[must_use]
 pub fn mtime(metadata: &BTreeMap<String, String>) -> Option<Timestamp> {
     let text = metadata.get(MTIME)?;
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));

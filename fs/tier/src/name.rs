@@ -10,13 +10,11 @@ use forebay_wire::tier::TierError;
 pub const EVICTED_PREFIX: &str = ".forebay-evicted";
 
 /// Strips trailing slashes from a prefix.
-#[must_use]
 pub fn trim(prefix: &str) -> &str {
     prefix.trim_end_matches('/')
 }
 
 /// Joins `prefix` and `name`, either of which may be empty.
-#[must_use]
 pub fn join(prefix: &str, name: &str) -> String {
     match (trim(prefix), name) {
         (prefix, "") => prefix.to_owned(),
@@ -26,7 +24,6 @@ pub fn join(prefix: &str, name: &str) -> String {
 }
 
 /// Splits a key into its directory (empty if there is none) and its last component.
-#[must_use]
 pub fn split(key: &str) -> (&str, &str) {
     key.rsplit_once('/').unwrap_or(("", key))
 }
@@ -37,13 +34,11 @@ pub fn with_parents(key: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Whether a key is evicted data of its tier, or of one that is attached below it.
-#[must_use]
 pub fn is_evicted(key: &str) -> bool {
     key.split('/').any(|part| part == EVICTED_PREFIX)
 }
 
 /// Returns `key` relative to the directory `prefix`, or `None` if it is outside that or is evicted data.
-#[must_use]
 pub fn below<'a>(prefix: &str, key: &'a str) -> Option<&'a str> {
     if is_evicted(key) {
         return None;
@@ -55,7 +50,6 @@ pub fn below<'a>(prefix: &str, key: &'a str) -> Option<&'a str> {
 }
 
 /// Whether `key` is the directory `prefix` or is [`below`] it.
-#[must_use]
 pub fn within(prefix: &str, key: &str) -> bool {
     key == trim(prefix) || below(prefix, key).is_some()
 }

@@ -16,7 +16,6 @@ pub const XATTR: &str = forebay_wire::xattr::ORIGIN;
 /// The object a file was imported from.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Origin {
-    /// Its tier.
     pub tier: TierId,
     /// Its key below the tier's root.
     pub key: String,
@@ -42,7 +41,6 @@ struct Bound {
 impl Origin {
     /// Decodes the record of a file. Returns `None` if it is unreadable, or was copied from another file. A record that
     /// names no file may have been copied too, so it is valid for no version, and only a hint.
-    #[must_use]
     pub fn decode_for(value: &[u8], file: (FsId, InodeId)) -> Option<Self> {
         match serde_json::from_slice(value).ok()? {
             Bound { origin, file: None } => Some(Self { version: 0, ..origin }),
@@ -51,26 +49,22 @@ impl Origin {
     }
 
     /// Encodes the record of a file as JSON.
-    #[must_use]
     pub fn encode_for(&self, file: (FsId, InodeId)) -> Vec<u8> {
         serde_json::to_vec(&Bound { origin: self.clone(), file: Some(file) })
             .expect("strings and numbers always serialize")
     }
 
     /// Decodes a record as earlier releases do, whichever file it names.
-    #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
         serde_json::from_slice(value).ok()
     }
 
     /// Encodes the record as earlier releases do, without a file.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings and numbers always serialize")
     }
 
     /// Returns the origin of a file whose extents are all cold and map one whole object at the same offsets.
-    #[must_use]
     pub fn of_cold(attr: &Attr, extents: &[Extent]) -> Option<Self> {
         let mut at = 0;
         let mut first: Option<&ObjectRef> = None;
@@ -95,19 +89,16 @@ impl Origin {
     }
 
     /// Whether the record is valid for the file's current version and size.
-    #[must_use]
     pub fn holds_for(&self, attr: &Attr) -> bool {
         self.version != 0 && self.version == attr.version && self.size == attr.size
     }
 
     /// Returns the reference to the object's data at `offset`.
-    #[must_use]
     pub fn object(&self, offset: u64) -> ObjectRef {
         ObjectRef { tier: self.tier, key: self.key.clone(), etag: self.etag.clone(), object_bytes: self.size, offset }
     }
 
     /// [`Self::object`] as the location of an extent.
-    #[must_use]
     pub fn location(&self, offset: u64) -> Location {
         Location::Object(self.object(offset))
     }
@@ -125,19 +116,16 @@ pub struct Tracked {
 
 impl Tracked {
     /// Starts tracking a file that equals `origin` at the record's version.
-    #[must_use]
     pub fn new(origin: Origin) -> Self {
         Self { latest: origin.version, exchanges: 0, recorded: 0, origin }
     }
 
     /// The origin.
-    #[must_use]
     pub fn origin(&self) -> &Origin {
         &self.origin
     }
 
     /// Returns the record to write with the next exchange. It is valid only if no other change comes first.
-    #[must_use]
     pub fn next(&self) -> Origin {
         Origin { version: self.latest + 1, ..self.origin.clone() }
     }
@@ -153,7 +141,6 @@ impl Tracked {
     }
 
     /// Whether the tracked exchanges are the only changes to the inode up to `version`.
-    #[must_use]
     pub fn is_at(&self, version: u64) -> bool {
         self.origin.version + self.exchanges == version
     }
@@ -161,7 +148,6 @@ impl Tracked {
     /// Returns the record that still has to be written. Returns `None` if nothing was exchanged, the last exchange
     /// wrote a valid one, or another writer has changed the inode. Writing the record is itself a change, so it carries
     /// the resulting version.
-    #[must_use]
     pub fn record(&self) -> Option<Origin> {
         let version = self.latest + 1;
         let is_missing = self.exchanges > 0 && self.recorded < self.latest;

@@ -13,7 +13,6 @@ const OBJECT_GAP_BYTES: u64 = 256 << 10;
 const GATHERED_MAX_BYTES: u64 = 2 << 20;
 
 /// Covers `range` with consecutive pieces of at most `piece_bytes`. Gaps between extents become holes.
-#[must_use]
 pub fn pieces(extents: &[Extent], range: ByteRange, piece_bytes: u64) -> Vec<Extent> {
     let mut out = Vec::new();
     let mut at = range.offset;
@@ -66,7 +65,6 @@ enum Container<'a> {
 }
 
 /// Plans the reads of `extents`, in the order of the file. Without `joins_objects`, each cold extent gets its own.
-#[must_use]
 pub fn gather(extents: &[Extent], joins_objects: bool) -> Vec<Gathered> {
     let mut places = Vec::with_capacity(extents.len());
     for (index, extent) in extents.iter().enumerate() {

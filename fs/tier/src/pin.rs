@@ -33,7 +33,6 @@ impl Pin {
     }
 
     /// Returns the digest of the objects added so far.
-    #[must_use]
     pub fn digest(&self) -> Uuid {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.sum.to_le_bytes());

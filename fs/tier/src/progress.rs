@@ -45,7 +45,6 @@ pub enum Outcome {
 
 impl Account {
     /// Starts the account of a task. `after` is the last version of its previous run, or 0.
-    #[must_use]
     pub fn new(after: u64) -> Self {
         let progress = Progress {
             version: after + 1,
@@ -61,13 +60,11 @@ impl Account {
     }
 
     /// The progress to report.
-    #[must_use]
     pub fn progress(&self) -> &Progress {
         &self.progress
     }
 
     /// Whether the task has ended.
-    #[must_use]
     pub fn has_ended(&self) -> bool {
         matches!(self.progress.state, TaskState::Done | TaskState::Failed(_) | TaskState::Cancelled)
     }
@@ -185,7 +182,6 @@ impl Account {
     }
 
     /// Returns the first file error, if any.
-    #[must_use]
     pub fn first_error(&self) -> Option<&TierError> {
         self.first_error.as_ref()
     }

@@ -31,7 +31,6 @@ pub struct Part {
 
 impl Part {
     /// The size of its data.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         cold_bytes(&self.expect)
     }
@@ -56,7 +55,6 @@ impl Part {
 }
 
 /// Returns the part size: as many whole stripes as fit into [`PART_AIM_BYTES`], and at least one.
-#[must_use]
 pub fn part_bytes(geometry: Geometry) -> u64 {
     let stripe = u64::from(geometry.data.max(1)) * limits::CHUNK_MAX_BYTES as u64;
     (PART_AIM_BYTES / stripe).max(1) * stripe
@@ -64,7 +62,6 @@ pub fn part_bytes(geometry: Geometry) -> u64 {
 
 /// [`part_bytes`] for an object that is verified in blocks, so that none is fetched twice unless it exceeds a part. Parts
 /// fill whole stripes too, if that leaves them small enough.
-#[must_use]
 pub fn verified_part_bytes(geometry: Geometry, block_bytes: u64) -> u64 {
     let stripe = u64::from(geometry.data.max(1)) * limits::CHUNK_MAX_BYTES as u64;
     let common = (1..=PART_MAX_BYTES / block_bytes).map(|blocks| blocks * block_bytes).find(|it| it % stripe == 0);
@@ -73,7 +70,6 @@ pub fn verified_part_bytes(geometry: Geometry, block_bytes: u64) -> u64 {
 }
 
 /// Splits the cold data in the sorted `extents` into parts, each at most `part_bytes` of one object.
-#[must_use]
 pub fn plan(extents: &[Extent], part_bytes: u64) -> Vec<Part> {
     let (mut parts, part_bytes) = (Vec::<Part>::new(), part_bytes.max(1));
     // The last part of each object, and its room.
@@ -109,13 +105,11 @@ pub struct RemainingRanges {
 
 impl RemainingRanges {
     /// Starts with all of `range` left to do.
-    #[must_use]
     pub fn all_of(range: ByteRange) -> Self {
         Self { ranges: vec![range], idle_passes: 0 }
     }
 
     /// Clips the sorted `extents` to the remaining ranges.
-    #[must_use]
     pub fn among(&self, extents: &[Extent]) -> Vec<Extent> {
         let mut left = Vec::new();
         for range in &self.ranges {
@@ -133,20 +127,17 @@ impl RemainingRanges {
     }
 
     /// Whether no range is left.
-    #[must_use]
     pub fn is_nothing(&self) -> bool {
         self.ranges.is_empty()
     }
 
     /// The number of consecutive passes that completed no part.
-    #[must_use]
     pub fn idle_passes(&self) -> u32 {
         self.idle_passes
     }
 }
 
 /// Returns the number of cold bytes in `extents`.
-#[must_use]
 pub fn cold_bytes(extents: &[Extent]) -> u64 {
     extents.iter().filter(|extent| matches!(extent.location, Location::Object(_))).map(|extent| extent.range.len).sum()
 }

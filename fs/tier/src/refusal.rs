@@ -7,7 +7,6 @@ use forebay_wire::tier::TierError;
 const NOTE: &str = "; the tier itself is not working, see 'forebay alerts'";
 
 /// The URL of an error that either a tier or a user can have caused.
-#[must_use]
 pub fn url_of(error: &TierError) -> Option<&str> {
     match error {
         TierError::Forbidden { url, .. } | TierError::Rejected { url, .. } => Some(url),
@@ -25,7 +24,6 @@ pub fn mark_tier_fault(error: &mut TierError) {
 }
 
 /// Whether [`mark_tier_fault`] has marked an error.
-#[must_use]
 pub fn is_tier_fault(error: &TierError) -> bool {
     matches!(error, TierError::Forbidden { reason, .. } | TierError::Rejected { reason, .. } if reason.ends_with(NOTE))
 }

@@ -36,7 +36,6 @@ pub fn of_settings(settings: &mut StoreSettings) -> Vec<&mut String> {
 }
 
 /// Whether [`wrap`] has made this text.
-#[must_use]
 pub fn is_wrapped(secret: &str) -> bool {
     secret.starts_with(PREFIX)
 }

@@ -61,7 +61,6 @@ impl<T> SharePacker<T> {
     }
 
     /// Whether all files so far would fit one share. Such a task is not worth spreading.
-    #[must_use]
     pub fn is_small(&self) -> bool {
         self.total.fits()
     }
@@ -96,7 +95,6 @@ pub struct HostLoads {
 
 impl HostLoads {
     /// `seed` breaks ties, so that tasks with few shares do not all use the same hosts.
-    #[must_use]
     pub fn new(seed: u32) -> Self {
         Self { loads: BTreeMap::new(), seed }
     }

@@ -48,7 +48,6 @@ pub enum Started<T> {
 
 impl<T: Clone> TaskTable<T> {
     /// Creates an empty table.
-    #[must_use]
     pub fn new(limits: TableLimits) -> Self {
         Self { slots: HashMap::new(), ended: VecDeque::new(), running: 0, limits }
     }

@@ -41,7 +41,6 @@ pub const DOWNLOADED: &str = " complete";
 pub struct Malformed(pub String);
 
 /// Returns the BLAKE3 hash of `data`, in hexadecimal.
-#[must_use]
 pub fn hash(data: &[u8]) -> String {
     blake3::hash(data).to_hex().as_str().to_owned()
 }

@@ -30,13 +30,11 @@ pub struct Acl {
 
 impl Acl {
     /// Whether the mode bits can express this ACL, so that it need not be stored.
-    #[must_use]
     pub fn is_mode(&self) -> bool {
         self.users.is_empty() && self.groups.is_empty() && self.mask.is_none()
     }
 
     /// The nine equivalent permission bits. The group bits come from the mask if there is one.
-    #[must_use]
     pub fn mode(&self) -> u16 {
         let group = self.mask.unwrap_or(self.group);
         u16::from(self.owner) << 6 | u16::from(group) << 3 | u16::from(self.other)
@@ -64,7 +62,6 @@ impl Acl {
     }
 
     /// Whether the ACL grants all of `want` to an unprivileged caller that is not the owner. `gid` is the owning group.
-    #[must_use]
     pub fn permits(&self, cred: &Cred, gid: u32, want: Perm) -> bool {
         let masked = |perm: Perm| perm & self.mask.unwrap_or(ALL) & want == want;
         if let Some((_, perm)) = self.users.iter().find(|(uid, _)| *uid == cred.uid) {

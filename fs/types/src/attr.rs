@@ -26,7 +26,6 @@ pub enum FileKind {
 /// The attributes of an inode, as `stat` shows them.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Attr {
-    /// The inode.
     pub ino: InodeId,
     /// File type.
     pub kind: FileKind,
@@ -34,7 +33,6 @@ pub struct Attr {
     pub mode: u16,
     /// Hard links; for a directory 2 plus its subdirectories.
     pub nlink: u32,
-    /// Owner.
     pub uid: u32,
     /// Owning group.
     pub gid: u32,
@@ -81,7 +79,6 @@ pub struct Attr {
 impl Attr {
     /// Whether a read at `at` updates the access time under Linux's `relatime` rule: the access time is not newer than
     /// the last change, or is at least a day old.
-    #[must_use]
     pub fn access_counts(&self, at: Timestamp) -> bool {
         const DAY_SECS: i64 = 24 * 60 * 60;
         let old =

@@ -31,7 +31,6 @@ impl Compression {
     pub const ALL: [Self; 3] = [Self::None, Self::Lz4, Self::Zstd];
 
     /// The codec, or `None` if compression is off.
-    #[must_use]
     pub fn codec(self) -> Option<Codec> {
         match self {
             Self::None => None,

@@ -23,7 +23,6 @@ impl Cred {
     /// Returns the credentials of a user whose groups come from outside: a name service, `/proc` or a request.
     ///
     /// It drops `gid`, the groups beyond the limit, and `u32::MAX`, which would turn the permission checks off.
-    #[must_use]
     pub fn of_user(uid: u32, gid: u32, groups: impl IntoIterator<Item = u32>) -> Self {
         let groups = groups.into_iter().filter(|group| *group != gid && *group != Self::CHECKED);
         Self { uid, gid, groups: groups.take(crate::limits::GROUPS_MAX).collect() }
@@ -39,13 +38,11 @@ impl Cred {
     }
 
     /// Whether it comes from [`Self::checked_by_kernel`].
-    #[must_use]
     pub fn is_checked_by_kernel(&self) -> bool {
         self.groups.last() == Some(&Self::CHECKED)
     }
 
     /// Whether the caller is a member of `gid`.
-    #[must_use]
     pub fn in_group(&self, gid: u32) -> bool {
         self.gid == gid || self.groups.contains(&gid)
     }

@@ -12,13 +12,11 @@ macro_rules! errno {
 
         impl Errno {
             /// The Linux error number.
-            #[must_use]
             pub fn raw(self) -> i32 {
                 match self { $(Self::$name => $raw,)* }
             }
 
             /// Converts a Linux error number. Numbers that are not listed here become `Io`.
-            #[must_use]
             pub fn from_raw(raw: i32) -> Self {
                 match raw { $($raw => Self::$name,)* _ => Self::Io }
             }

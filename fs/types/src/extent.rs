@@ -20,25 +20,21 @@ pub struct ByteRange {
 
 impl ByteRange {
     /// The range of `len` bytes at `offset`, shortened if it would pass 2^64 - 1.
-    #[must_use]
     pub fn new(offset: u64, len: u64) -> Self {
         Self { offset, len: len.min(u64::MAX - offset) }
     }
 
     /// The range from `start` up to, not including, `end`; empty if `end` is not after `start`.
-    #[must_use]
     pub fn between(start: u64, end: u64) -> Self {
         Self { offset: start, len: end.saturating_sub(start) }
     }
 
     /// One past the last byte.
-    #[must_use]
     pub fn end(self) -> u64 {
         self.offset + self.len
     }
 
     /// Whether the range has no bytes.
-    #[must_use]
     pub fn is_empty(self) -> bool {
         self.len == 0
     }
@@ -84,7 +80,6 @@ pub enum Location {
 /// A position in a stripe's data, which is the concatenation of its data chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, Debug)]
 pub struct StripeRef {
-    /// The stripe.
     pub stripe: StripeId,
     /// The stripe's erasure code.
     pub geometry: Geometry,
@@ -123,13 +118,11 @@ pub struct FrameWindow {
 
 impl FrameRef {
     /// Stored size of the frame.
-    #[must_use]
     pub fn stored_bytes(&self) -> u64 {
         self.blocks.iter().map(|block| u64::from(*block)).sum()
     }
 
     /// Uncompressed size of a block.
-    #[must_use]
     pub fn block_bytes(&self, block: usize) -> usize {
         (self.frame_bytes as usize)
             .saturating_sub(block * limits::COMPRESSION_BLOCK_BYTES)
@@ -137,7 +130,6 @@ impl FrameRef {
     }
 
     /// Whether the block table is consistent and the frame has `len` bytes starting at `offset`.
-    #[must_use]
     pub fn is_sound(&self, len: u64) -> bool {
         let block = |(n, stored): (usize, &u32)| *stored > 0 && *stored as usize <= self.block_bytes(n);
         self.frame_bytes as usize <= limits::FRAME_MAX_BYTES
@@ -147,7 +139,6 @@ impl FrameRef {
     }
 
     /// Returns what to read for `len` bytes starting at `offset`. The frame must have that many.
-    #[must_use]
     pub fn window(&self, len: u32) -> FrameWindow {
         let unit = limits::COMPRESSION_BLOCK_BYTES;
         let (from, to) = (self.offset as usize, self.offset as usize + len as usize);
@@ -171,7 +162,6 @@ impl FrameRef {
 /// A position in an object of a cold tier, pinned to one version of the object.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize, Debug)]
 pub struct ObjectRef {
-    /// The tier.
     pub tier: TierId,
     /// The object's key below the tier's root.
     pub key: String,
@@ -197,7 +187,6 @@ impl Location {
     }
 
     /// The data's position in a stripe, if it is in one. For compressed data, this is the start of the frame.
-    #[must_use]
     pub fn stripe(&self) -> Option<StripeRef> {
         match self {
             Self::Stripe(at) => Some(*at),
@@ -207,7 +196,6 @@ impl Location {
     }
 
     /// The bytes that this adds to a message besides a few numbers: inline data, or the name of an object.
-    #[must_use]
     pub fn carried_bytes(&self) -> u64 {
         match self {
             Self::Inline(bytes) => bytes.len() as u64,
@@ -217,7 +205,6 @@ impl Location {
     }
 
     /// Bytes that compression saves, before parity, for an extent of `len` bytes at this location.
-    #[must_use]
     pub fn saved_bytes(&self, len: u64) -> u64 {
         match self {
             Self::Compressed(frame) => len - frame.share(len),

@@ -27,7 +27,6 @@ enum Token {
 
 impl Glob {
     /// Parses a pattern. Returns `None` if it has a `[` that is not closed.
-    #[must_use]
     pub fn parse(pattern: &str) -> Option<Self> {
         let below = if pattern.ends_with('/') { format!("{pattern}**") } else { pattern.to_owned() };
         let name_only = !below.contains('/');
@@ -52,7 +51,6 @@ impl Glob {
     }
 
     /// Whether a relative key matches.
-    #[must_use]
     pub fn matches(&self, key: &str) -> bool {
         let text = if self.name_only { key.rsplit('/').next().unwrap_or(key) } else { key };
         let chars: Vec<char> = text.chars().collect();
@@ -66,7 +64,6 @@ impl Glob {
     }
 
     /// Whether the pattern can match a key below the directory `path`.
-    #[must_use]
     pub fn may_match_below(&self, path: &str) -> bool {
         let chars: Vec<char> = path.chars().chain(['/']).collect();
         let mut reached = vec![false; chars.len() + 1];
@@ -79,7 +76,6 @@ impl Glob {
     }
 
     /// Whether the pattern certainly matches every key below the directory `path`.
-    #[must_use]
     pub fn matches_all_below(&self, path: &str) -> bool {
         self.tokens.last() == Some(&Token::Anything) && self.matches(&format!("{path}/"))
     }

@@ -73,19 +73,16 @@ impl SessionId {
     const NUMBER_BITS: u32 = 40;
 
     /// The session with this number that a credential has opened. Credential 0 is the cluster key.
-    #[must_use]
     pub fn of_credential(credential: u32, number: u64) -> Self {
         Self(u64::from(credential) << Self::NUMBER_BITS | number)
     }
 
     /// The id of the credential that opened the session; 0 for the cluster key.
-    #[must_use]
     pub fn credential(self) -> u32 {
         (self.0 >> Self::NUMBER_BITS) as u32
     }
 
     /// Its place in the order in which the cluster has opened sessions.
-    #[must_use]
     pub fn number(self) -> u64 {
         self.0 & ((1 << Self::NUMBER_BITS) - 1)
     }
@@ -96,13 +93,11 @@ impl FsId {
     pub const FIRST_SNAPSHOT: Self = Self(1 << 31);
 
     /// Whether this is the id of a snapshot.
-    #[must_use]
     pub fn is_snapshot(self) -> bool {
         self.0 >> 30 == 2
     }
 
     /// A snapshot's id as users see it.
-    #[must_use]
     pub fn snapshot_number(self) -> u32 {
         self.0 & ((1 << 30) - 1)
     }
@@ -114,7 +109,6 @@ impl FsId {
     }
 
     /// Whether this is the [`Self::history`] of a filesystem.
-    #[must_use]
     pub fn is_history(self) -> bool {
         self.0 >> 30 == 3
     }
@@ -145,7 +139,6 @@ pub struct InodeId(pub u64);
 
 impl InodeId {
     /// The inode that is the `counter`-th allocated by `shard`.
-    #[must_use]
     pub fn new(shard: ShardId, counter: u64) -> Self {
         Self((counter << limits::SHARD_BITS) | u64::from(shard.0))
     }
@@ -157,13 +150,11 @@ impl InodeId {
     pub const FLUSH: Self = Self(0);
 
     /// The metadata shard that holds this inode.
-    #[must_use]
     pub fn shard(self) -> ShardId {
         ShardId((self.0 & ((1 << limits::SHARD_BITS) - 1)) as u16)
     }
 
     /// The shard's counter value this inode was allocated with.
-    #[must_use]
     pub fn counter(self) -> u64 {
         self.0 >> limits::SHARD_BITS
     }
@@ -192,13 +183,11 @@ pub struct Geometry {
 
 impl Geometry {
     /// k+m: chunks in a stripe, and drives in a placement group.
-    #[must_use]
     pub fn width(self) -> usize {
         usize::from(self.data) + usize::from(self.parity)
     }
 
     /// Chunks that must be durable before a stripe may be committed: k+1, or k without parity.
-    #[must_use]
     pub fn write_quorum(self) -> usize {
         usize::from(self.data) + usize::from(self.parity.min(1))
     }
@@ -250,7 +239,6 @@ impl LifetimeClass {
     pub const ALL: [Self; 3] = [Self::Job, Self::Dataset, Self::LongLived];
 
     /// The class with this number, if any.
-    #[must_use]
     pub fn from_u8(n: u8) -> Option<Self> {
         Self::ALL.get(usize::from(n)).copied()
     }
@@ -266,7 +254,6 @@ pub struct StripeId(pub u128);
 
 impl StripeId {
     /// Packs a stripe id.
-    #[must_use]
     pub fn new(pg: PgId, shard: ShardId, class: LifetimeClass, sequence: u64) -> Self {
         Self(
             (u128::from(pg.0) << 96)
@@ -277,25 +264,21 @@ impl StripeId {
     }
 
     /// The placement group whose drives hold the stripe's chunks.
-    #[must_use]
     pub fn pg(self) -> PgId {
         PgId((self.0 >> 96) as u32)
     }
 
     /// The metadata shard that allocated the stripe and accounts for its live bytes.
-    #[must_use]
     pub fn shard(self) -> ShardId {
         ShardId((self.0 >> 80) as u16)
     }
 
     /// The lifetime class. An unknown class number reads as long-lived.
-    #[must_use]
     pub fn class(self) -> LifetimeClass {
         LifetimeClass::from_u8((self.0 >> 72) as u8).unwrap_or_default()
     }
 
     /// The shard's sequence number.
-    #[must_use]
     pub fn sequence(self) -> u64 {
         if self.0 & Self::HAS_TAG == 0 { self.0 as u64 } else { self.0 as u64 & ((1 << 48) - 1) }
     }
@@ -306,7 +289,6 @@ impl StripeId {
     pub const MAX_TAG: u32 = (1 << 23) - 1;
 
     /// The id of the filesystem that the stripe was allocated for; 0 if that was before cluster level 3.
-    #[must_use]
     pub fn tag(self) -> u32 {
         if self.0 & Self::HAS_TAG == 0 { 0 } else { (self.0 >> 48) as u32 & Self::MAX_TAG }
     }
@@ -321,13 +303,11 @@ impl StripeId {
     }
 
     /// Sixteen bytes, big-endian, so that byte order is id order.
-    #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {
         self.0.to_be_bytes()
     }
 
     /// The inverse of [`Self::to_bytes`].
-    #[must_use]
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(u128::from_be_bytes(bytes))
     }

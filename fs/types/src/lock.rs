@@ -60,26 +60,22 @@ pub struct FileLock {
 
 impl FileLock {
     /// The lock's owner and byte range.
-    #[must_use]
     pub fn span(&self) -> LockSpan {
         let Self { session, kind, owner, first, last, .. } = *self;
         LockSpan { session, kind, owner, first, last }
     }
 
     /// Whether both locks are of the same kind and their ranges overlap.
-    #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         self.kind == other.kind && self.first <= other.last && other.first <= self.last
     }
 
     /// Whether both have the same owner.
-    #[must_use]
     pub fn same_owner(&self, other: &Self) -> bool {
         (self.session, self.owner) == (other.session, other.owner)
     }
 
     /// Whether the two locks cannot be held at the same time.
-    #[must_use]
     pub fn conflicts(&self, other: &Self) -> bool {
         !self.same_owner(other)
             && self.overlaps(other)
@@ -100,13 +96,11 @@ impl LockSet {
     }
 
     /// Number of locks.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.held.len()
     }
 
     /// Whether the set has no locks.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
@@ -152,7 +146,6 @@ impl LockSet {
     }
 
     /// Returns an owner's locks, clipped to the span.
-    #[must_use]
     pub fn within(&self, span: &LockSpan) -> Vec<FileLock> {
         let of_owner =
             |held: &&FileLock| (held.session, held.kind, held.owner) == (span.session, span.kind, span.owner);

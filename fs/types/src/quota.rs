@@ -51,7 +51,6 @@ pub struct Space {
 
 impl Space {
     /// Creates a usage with no compression savings.
-    #[must_use]
     pub fn new(bytes: u64, inodes: u64) -> Self {
         Self { bytes, inodes, saved_bytes: 0 }
     }
@@ -86,9 +85,7 @@ impl fmt::Display for Space {
 /// Limits on bytes and inodes. `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct Limits {
-    /// Bytes.
     pub bytes: Option<u64>,
-    /// Inodes.
     pub inodes: Option<u64>,
 }
 
@@ -117,7 +114,6 @@ pub const DEFAULT_GRACE_SECS: u32 = 7 * 24 * 3600;
 
 impl Quota {
     /// The effective limits at `now`. A soft limit becomes hard when its grace period has expired.
-    #[must_use]
     pub fn in_force(&self, over: &OverSince, now: Timestamp) -> Limits {
         let ended = |since: Option<Timestamp>| {
             since.is_some_and(|since| now.secs.saturating_sub(since.secs) >= i64::from(self.grace_secs))
@@ -133,7 +129,6 @@ impl Quota {
     }
 
     /// Updates the times at which the soft limits were exceeded, given the current usage and the previous times.
-    #[must_use]
     pub fn over(&self, used: Space, before: &OverSince, now: Timestamp) -> OverSince {
         let since = |used: u64, soft: Option<u64>, before: Option<Timestamp>| {
             soft.filter(|soft| used > *soft).map(|_| before.unwrap_or(now))

@@ -23,7 +23,6 @@ pub const UNITS: &[(&str, u64)] = &[
 ];
 
 /// Returns the bytes of one of the [`UNITS`], in any letter case.
-#[must_use]
 pub fn unit_of(suffix: &str) -> Option<u64> {
     UNITS.iter().find(|(unit, _)| suffix.eq_ignore_ascii_case(unit)).map(|(_, bytes)| *bytes)
 }
@@ -64,7 +63,6 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 }
 
 /// Prints a size in its shortest exact form, or in bytes if no unit divides it.
-#[must_use]
 pub fn print_size(bytes: u64) -> String {
     const PRINTED: [(&str, u64); 10] = [
         ("PiB", 1 << 50),

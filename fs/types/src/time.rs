@@ -13,7 +13,6 @@ pub struct Timestamp {
 
 impl Timestamp {
     /// The time that is `nanos` nanoseconds after the epoch.
-    #[must_use]
     pub fn from_nanos(nanos: i128) -> Self {
         Self { secs: nanos.div_euclid(1_000_000_000) as i64, nanos: nanos.rem_euclid(1_000_000_000) as u32 }
     }
@@ -25,7 +24,6 @@ impl Timestamp {
     }
 
     /// Nanoseconds since the epoch.
-    #[must_use]
     pub fn as_nanos(self) -> i128 {
         i128::from(self.secs) * 1_000_000_000 + i128::from(self.nanos)
     }

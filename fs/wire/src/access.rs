@@ -47,7 +47,6 @@ impl CredentialRole {
     pub const ALL: [Self; 4] = [Self::Node, Self::Stager, Self::Gateway, Self::OrgAdmin];
 
     /// Its name on the command line.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Node => "node",
@@ -65,7 +64,6 @@ pub struct Credential {
     pub id: u32,
     /// Unique among the credentials that are not revoked.
     pub name: String,
-    /// Its role.
     pub role: CredentialRole,
     /// The organization to whose filesystems it is confined.
     pub organization: u32,
@@ -100,7 +98,6 @@ pub struct ExportRule {
 
 impl ExportRule {
     /// Whether the rule lets a node mount this subdirectory, or the root.
-    #[must_use]
     pub fn allows_source(&self, subdirectory: Option<&str>) -> bool {
         let Some(path) = &self.path else { return true };
         fn names(path: &str) -> Vec<&str> {
@@ -111,7 +108,6 @@ impl ExportRule {
     }
 
     /// Whether the rule admits a user.
-    #[must_use]
     pub fn lists(&self, cred: &Cred) -> bool {
         (self.users.is_empty() && self.groups.is_empty())
             || self.users.contains(&cred.uid)
@@ -141,13 +137,10 @@ impl AuthMode {
 /// What decides the access to one filesystem.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FsAccess {
-    /// The filesystem.
     pub id: FsId,
-    /// Its name.
     pub name: String,
     /// The [tags](forebay_types::StripeId::tag) that its stripes can have.
     pub read_set: Vec<u32>,
-    /// Its tiers.
     pub tiers: Vec<TierId>,
     /// The first rule that matches decides. Those of its group follow these.
     pub rules: Vec<ExportRule>,
@@ -197,7 +190,6 @@ pub struct AccessPolicy {
     pub shared_keys: Vec<String>,
     /// All but [`ROOT`].
     pub organizations: Vec<Organization>,
-    /// The filesystem groups.
     pub groups: Vec<FsGroup>,
     /// The places for which users have given their own keys.
     pub user_tiers: Vec<UserTier>,
@@ -205,31 +197,26 @@ pub struct AccessPolicy {
 
 impl AccessPolicy {
     /// The epoch of the map that it belongs to.
-    #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.version.map(|(epoch, _)| epoch).unwrap_or_default()
     }
 
     /// Finds a credential.
-    #[must_use]
     pub fn credential(&self, id: u32) -> Option<&Credential> {
         self.credentials.binary_search_by_key(&id, |known| known.id).ok().map(|at| &self.credentials[at])
     }
 
     /// Finds a filesystem.
-    #[must_use]
     pub fn filesystem(&self, id: FsId) -> Option<&FsAccess> {
         self.filesystems.binary_search_by_key(&id, |known| known.id).ok().map(|at| &self.filesystems[at])
     }
 
     /// Finds a filesystem by its name.
-    #[must_use]
     pub fn filesystem_named(&self, name: &str) -> Option<&FsAccess> {
         self.filesystems.iter().find(|fs| fs.name == name)
     }
 
     /// The group of a filesystem, if it is in one.
-    #[must_use]
     pub fn group_of(&self, fs: &FsAccess) -> Option<&FsGroup> {
         fs.ownership.group.and_then(|id| self.groups.iter().find(|group| group.id == id))
     }
@@ -241,13 +228,11 @@ impl AccessPolicy {
     }
 
     /// The name of an organization.
-    #[must_use]
     pub fn organization_name(&self, id: u32) -> &str {
         self.organizations.iter().find(|known| known.id == id).map_or(ROOT_NAME, |found| &found.name)
     }
 
     /// The filesystem of a snapshot. Any other id is returned as it is.
-    #[must_use]
     pub fn live_filesystem(&self, id: FsId) -> FsId {
         self.snapshots.binary_search_by_key(&id, |(snapshot, _)| *snapshot).map_or(id, |at| self.snapshots[at].1)
     }
@@ -277,11 +262,8 @@ pub struct Denial {
 pub enum AccessChange {
     /// Register a credential.
     CreateCredential {
-        /// Its name.
         name: String,
-        /// Its role.
         role: CredentialRole,
-        /// Its public key.
         public_key: PublicKey,
         /// Filesystems that get a rule which gives it full access.
         filesystems: Vec<String>,
@@ -289,10 +271,7 @@ pub enum AccessChange {
         organization: Option<String>,
     },
     /// Revoke a credential, end its sessions and remove its rules.
-    RevokeCredential {
-        /// Its name.
-        name: String,
-    },
+    RevokeCredential { name: String },
     /// Add a rule.
     AddRule {
         /// Whose rule it is.
@@ -320,7 +299,6 @@ pub enum AccessChange {
     },
     /// Create an organization, or change its capacity.
     SetOrganization {
-        /// Its name.
         name: String,
         /// The limit on the sum of its filesystems' capacities.
         capacity_bytes: u64,
@@ -328,13 +306,9 @@ pub enum AccessChange {
         is_new: bool,
     },
     /// Delete an organization that has no filesystem, with its groups, and revoke its credentials.
-    DeleteOrganization {
-        /// Its name.
-        name: String,
-    },
+    DeleteOrganization { name: String },
     /// Create a filesystem group.
     CreateGroup {
-        /// Its name.
         name: String,
         /// Its organization; `None` for that of the caller.
         organization: Option<String>,
@@ -343,16 +317,12 @@ pub enum AccessChange {
     },
     /// Replace the defaults of a group.
     UpdateGroup {
-        /// Its name.
         name: String,
         /// What its new filesystems get.
         defaults: GroupDefaults,
     },
     /// Delete a group that has no filesystem.
-    DeleteGroup {
-        /// Its name.
-        name: String,
-    },
+    DeleteGroup { name: String },
     /// Change the capacity of a filesystem outside [`ROOT`]. The leader of shard 0 then makes it the filesystem's quota.
     SetCapacity {
         /// The filesystem's name.
@@ -369,7 +339,6 @@ pub enum AccessChange {
     },
     /// Let an encrypted filesystem read the objects of an upload. Idempotent.
     AddKey {
-        /// The filesystem.
         fs: FsId,
         /// The key in the upload's manifest.
         key: WrappedKey,
@@ -378,7 +347,6 @@ pub enum AccessChange {
     SetUserKeys {
         /// The attached tier.
         tier: TierId,
-        /// The user.
         uid: u32,
         /// The place, below the tier's root and without a slash at either end.
         prefix: String,

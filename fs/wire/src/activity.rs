@@ -80,19 +80,16 @@ impl IoCounts {
     }
 
     /// Number of requests of all kinds.
-    #[must_use]
     pub fn operations(&self) -> u64 {
         self.read.operations.saturating_add(self.write.operations).saturating_add(self.metadata_operations)
     }
 
     /// Bytes read and written.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.read.bytes.saturating_add(self.write.bytes)
     }
 
     /// Total time of all requests, in microseconds.
-    #[must_use]
     pub fn time_us(&self) -> u64 {
         self.read.time_us.saturating_add(self.write.time_us).saturating_add(self.metadata_time_us)
     }
@@ -147,7 +144,6 @@ pub struct ActivityQuery {
 /// The rows that a query selected.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct ActivityRows {
-    /// The rows.
     pub rows: Vec<ActivityRow>,
     /// Whether a host had more than [`ROWS_PER_MESSAGE`], and left out the oldest.
     pub truncated: bool,

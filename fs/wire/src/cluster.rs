@@ -59,15 +59,9 @@ pub enum ClusterRequest {
         fs: String,
     },
     /// Keep a client's session alive.
-    RenewSession {
-        /// Its session.
-        session: SessionId,
-    },
+    RenewSession { session: SessionId },
     /// End a client's session.
-    CloseSession {
-        /// Its session.
-        session: SessionId,
-    },
+    CloseSession { session: SessionId },
     /// An administrative change.
     Admin {
         /// A random id that the caller keeps across retries. A retry gets the original reply.
@@ -76,10 +70,7 @@ pub enum ClusterRequest {
         request: AdminRequest,
     },
     /// Get the credentials of a tier. Allowed for hosts only.
-    TierCredentials {
-        /// The tier.
-        tier: TierId,
-    },
+    TierCredentials { tier: TierId },
     /// Get the cluster's health.
     Status,
     /// Become a member of an existing cluster. `forebay cluster host add` sends it to the new host. Idempotent.
@@ -99,10 +90,7 @@ pub enum ClusterRequest {
         begin: bool,
     },
     /// Get the settings of a tier's store, which include its credentials. Allowed for hosts only.
-    StoreSettings {
-        /// The tier.
-        tier: TierId,
-    },
+    StoreSettings { tier: TierId },
     /// A mount's per-job I/O counts. Any host takes them, and replies [`ClusterReply::Done`].
     ReportActivity(Vec<ActivityRow>),
     /// Get the per-job I/O counts that the receiving host has. Any host serves it.
@@ -120,7 +108,6 @@ pub enum ClusterRequest {
     RecordEvent {
         /// A random id that the caller keeps across retries. A retry appends nothing.
         id: Uuid,
-        /// The event.
         body: EventBody,
     },
     /// Get a page of the event log.
@@ -181,7 +168,6 @@ pub enum ClusterRequest {
     },
     /// Get the keys of an encrypted filesystem. Any host serves it. Returns [`ClusterReply::DataKeys`].
     DataKeys {
-        /// The filesystem.
         fs: FsId,
         /// The epoch of the caller's map.
         epoch: Epoch,
@@ -212,10 +198,7 @@ pub enum ClusterRequest {
     Deduplicated(Vec<u64>),
     /// [`Self::RenewSession`] of a session that outlasts an outage: without renewal it becomes dormant, and ends only
     /// hours later.
-    KeepSession {
-        /// The session.
-        session: SessionId,
-    },
+    KeepSession { session: SessionId },
     /// Request or return space on the drives. Returns [`ClusterReply::SpaceGrant`].
     GrantSpace(SpaceRequest),
     /// A host reports the unwritten bytes that `fallocate` has reserved in each shard that it leads.
@@ -233,14 +216,12 @@ pub enum ClusterRequest {
     Relay {
         /// That host's address in the map.
         to: String,
-        /// The request.
         request: Enclosed,
     },
     /// A request that another host has passed on. Returns [`ClusterReply::Relayed`].
     Relayed {
         /// Its sender.
         origin: Origin,
-        /// The request.
         request: Enclosed,
     },
     /// Get the racks, and what steers background work. Returns [`ClusterReply::Details`].
@@ -260,7 +241,6 @@ pub enum ClusterRequest {
 pub enum AdminRequest {
     /// Create a filesystem.
     CreateFs {
-        /// Its name.
         name: String,
         /// Its compression setting.
         compression: Compression,
@@ -293,7 +273,6 @@ pub enum AdminRequest {
     },
     /// Change a filesystem's compression setting for future writes.
     UpdateFs {
-        /// Its name.
         name: String,
         /// The new setting.
         compression: Compression,
@@ -310,14 +289,12 @@ pub enum AdminRequest {
     },
     /// Start or stop draining a drive. A draining drive gets no new data, and its chunks move away.
     DrainDrive {
-        /// The drive.
         drive: DriveId,
         /// Whether to drain it.
         drain: bool,
     },
     /// Remove an empty drive from the map.
     RemoveDrive {
-        /// The drive.
         drive: DriveId,
         /// Remove it even if it holds chunks or is unreachable, provided all data is readable without it.
         force: bool,
@@ -340,7 +317,6 @@ pub enum AdminRequest {
         url: String,
         /// The id of a detached tier to take, as for [`Self::ReattachTier`].
         id: Option<TierId>,
-        /// Its settings.
         settings: Box<StoreSettings>,
     },
     /// Change the settings of an attached tier, which keeps its id and URL. Returns [`ClusterReply::Tier`].
@@ -360,7 +336,6 @@ pub enum AdminRequest {
     /// and [marks](crate::map::FsEntry::is_being_deleted) the filesystem; it is idempotent. The caller then purges the
     /// shards and collects the evicted objects. The second step removes the filesystem and its tiers from the map.
     DeleteFs {
-        /// The filesystem.
         fs: FsId,
         /// Whether this is the second step.
         finish: bool,
@@ -421,21 +396,18 @@ pub enum ClusterReply {
     },
     /// A session.
     Session {
-        /// Its id.
         session: SessionId,
         /// It ends this long after the last renewal, in milliseconds.
         timeout_ms: u64,
     },
     /// A filesystem was created or already existed.
     Filesystem {
-        /// Its id.
         fs: FsId,
         /// Map epoch after the change.
         epoch: Epoch,
     },
     /// A tier was attached.
     Tier {
-        /// Its id.
         tier: TierId,
         /// Map epoch after the change.
         epoch: Epoch,
@@ -448,7 +420,6 @@ pub enum ClusterReply {
     Error(ClusterError),
     /// A host was added to the map, or was already in it.
     Host {
-        /// Its id.
         host: HostId,
         /// Epoch of a map that includes the host.
         epoch: Epoch,
@@ -475,7 +446,6 @@ pub enum ClusterReply {
     Drive {
         /// The drive's identity.
         uuid: Uuid,
-        /// Its size in bytes.
         size_bytes: u64,
     },
     /// Reply to [`AdminRequest::Snapshot`].
@@ -502,7 +472,6 @@ pub enum ClusterReply {
     MountRule(Box<MountRule>),
     /// Reply to [`ClusterRequest::OpenSession`] for an encrypted filesystem.
     EncryptedSession {
-        /// Its id.
         session: SessionId,
         /// It ends this long after the last renewal, in milliseconds.
         timeout_ms: u64,
@@ -513,7 +482,6 @@ pub enum ClusterReply {
     S3Catalog(Option<Box<S3Catalog>>),
     /// A session was opened or renewed on a filesystem that deduplicates.
     DedupSession {
-        /// Its id.
         session: SessionId,
         /// It ends this long after the last renewal, in milliseconds.
         timeout_ms: u64,
@@ -542,7 +510,6 @@ pub enum ClusterReply {
 /// other members know of it.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct UnwantedReplica {
-    /// The shard.
     pub shard: ShardId,
     /// Term of the leader that reported the removal.
     pub term: u64,
@@ -553,7 +520,6 @@ pub struct UnwantedReplica {
 /// A host's description of itself.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Identity {
-    /// Its name.
     pub name: String,
     /// Version of `forebayd`.
     pub version: String,
@@ -608,16 +574,12 @@ pub enum ClusterError {
     },
     /// The calling host has been removed from the cluster.
     #[error("{host} has been removed from this cluster")]
-    Removed {
-        /// The host.
-        host: HostId,
-    },
+    Removed { host: HostId },
     /// The name is already in use.
     #[error("{what} '{name}' exists already")]
     Exists {
         /// Kind of object.
         what: String,
-        /// The name.
         name: String,
     },
     /// The named object does not exist.
@@ -625,15 +587,11 @@ pub enum ClusterError {
     NotFound {
         /// Kind of object.
         what: String,
-        /// The name.
         name: String,
     },
     /// The session has ended.
     #[error("{session} has ended: mount again")]
-    SessionEnded {
-        /// The session.
-        session: SessionId,
-    },
+    SessionEnded { session: SessionId },
     /// The request is invalid.
     #[error("{reason}")]
     Invalid {

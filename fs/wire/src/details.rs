@@ -68,20 +68,17 @@ pub struct DriveSpace {
 
 impl DriveSpace {
     /// The space of the hot drives.
-    #[must_use]
     pub fn of<'a>(map: &ClusterMap, reports: impl IntoIterator<Item = &'a DriveStats>) -> Option<Self> {
         Self::of_class(map, DriveClass::Hot, reports)
     }
 
     /// The used part.
-    #[must_use]
     pub fn used_bytes(self) -> u64 {
         self.total_bytes.saturating_sub(self.free_bytes)
     }
 
     /// Adds up the drives' reports. A new leader of the cluster group receives those one by one, so the drives that have
     /// reported stand for all. Returns `None` until half of them have.
-    #[must_use]
     pub fn of_class<'a>(
         map: &ClusterMap,
         class: DriveClass,

@@ -60,7 +60,6 @@ pub enum Kind {
 /// A decoded header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// The service.
     pub service: Service,
     /// Request or reply.
     pub kind: Kind,
@@ -93,7 +92,6 @@ pub enum FrameError {
     Field {
         /// Which field.
         field: &'static str,
-        /// Its value.
         value: u64,
     },
     /// The message was corrupted in transit.
@@ -103,7 +101,6 @@ pub enum FrameError {
 
 impl Header {
     /// Writes the header for `body` on a connection of `version`, checksum included.
-    #[must_use]
     pub fn encode(&self, version: u16, body: &[u8]) -> [u8; HEADER_BYTES] {
         let mut out = [0; HEADER_BYTES];
         out[0..2].copy_from_slice(&MAGIC);

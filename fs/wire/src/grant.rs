@@ -20,7 +20,6 @@ pub struct Demand {
 /// A request for space on the drives.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SpaceRequest {
-    /// The session.
     pub session: SessionId,
     /// What it asks for.
     pub demand: Demand,
@@ -44,9 +43,7 @@ pub struct SpaceGrant {
 /// The owners that a file is charged to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub struct Owners {
-    /// Its user.
     pub uid: u32,
-    /// Its group.
     pub gid: u32,
     /// Its quota directory, if any.
     pub quota_dir: Option<InodeId>,

@@ -23,13 +23,11 @@ pub const CLOSED_FILES: InodeId = InodeId(u64::MAX << forebay_types::limits::SHA
 
 /// The key of the *permissions lease* of a directory, which covers its owner, mode, ACLs and link count. Creating and
 /// removing files does not revoke it. It is granted, revoked and released like a shared lease on an inode of this number.
-#[must_use]
 pub fn permissions_of(dir: InodeId) -> InodeId {
     InodeId(dir.0 | PERMISSIONS_BIT)
 }
 
 /// The inode that the key of a lease refers to.
-#[must_use]
 pub fn leased_inode(key: InodeId) -> InodeId {
     InodeId(key.0 & !PERMISSIONS_BIT)
 }
@@ -40,7 +38,6 @@ pub enum LeaseRequest {
     /// Renew the session's leases on these shards for another [`LEASE_MS`](forebay_types::limits::LEASE_MS), and wait
     /// for revocations.
     Poll {
-        /// The session.
         session: SessionId,
         /// Shards led by this host.
         shards: Vec<Registration>,
@@ -49,9 +46,7 @@ pub enum LeaseRequest {
     },
     /// Release or downgrade revoked leases.
     Give {
-        /// The session.
         session: SessionId,
-        /// The shard.
         shard: ShardId,
         /// The session's registration number.
         number: u64,
@@ -75,15 +70,11 @@ pub enum LeaseRequest {
     /// Ask the leader to revoke these leases, whether or not it has a record of them. A session never releases a lease
     /// unasked, because the release could arrive after a new grant.
     Offer {
-        /// The session.
         session: SessionId,
-        /// The shard.
         shard: ShardId,
         /// The session's registration number.
         number: u64,
-        /// The filesystem.
         fs: FsId,
-        /// The inodes.
         inodes: Vec<InodeId>,
     },
 }
@@ -91,7 +82,6 @@ pub enum LeaseRequest {
 /// A session's registration with a shard leader.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Registration {
-    /// The shard.
     pub shard: ShardId,
     /// The registration number.
     pub number: u64,
@@ -102,9 +92,7 @@ pub struct Registration {
 /// A released or downgraded lease.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ReleasedLease {
-    /// The filesystem.
     pub fs: FsId,
-    /// The inode.
     pub ino: InodeId,
     /// The mode that the session keeps, if any.
     pub keep: Option<LeaseMode>,
@@ -115,9 +103,7 @@ pub struct ReleasedLease {
 /// The revocation of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Revoke {
-    /// The filesystem.
     pub fs: FsId,
-    /// The inode.
     pub ino: InodeId,
     /// The lease's current mode.
     pub mode: LeaseMode,

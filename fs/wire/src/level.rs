@@ -32,7 +32,6 @@ impl Level {
     pub const SERVING: Self = Self::FOUR;
 
     /// The highest level of a peer whose connection has the supported protocol `version`.
-    #[must_use]
     pub fn of_protocol(version: u16) -> Self {
         if version < crate::VERSION { Self::SERVING } else { Self::NEWEST }
     }

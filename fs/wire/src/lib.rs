@@ -58,20 +58,17 @@ pub struct DecodeError {
 
 /// Encodes a body. This cannot fail: every type here is encodable, and lengths are bounded by
 /// [`forebay_types::limits`].
-#[must_use]
 pub fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
     encode_after(Vec::new(), value)
 }
 
 /// Like [`encode`], but appends to `bytes`.
-#[must_use]
 #[inline(never)] // So that the crates above share one copy for each type.
 pub fn encode_after<T: serde::Serialize>(bytes: Vec<u8>, value: &T) -> Vec<u8> {
     postcard::serialize_with_flavor(value, bytes).expect("wire types are plain data")
 }
 
 /// The length of what [`encode`] returns.
-#[must_use]
 pub fn encoded_bytes<T: serde::Serialize>(value: &T) -> usize {
     postcard::serialized_size(value).expect("wire types are plain data")
 }

@@ -12,9 +12,7 @@ use crate::meta::MetaError;
 /// A request to the lock service.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct LockRequest {
-    /// The shard.
     pub shard: ShardId,
-    /// The filesystem.
     pub fs: FsId,
     /// The caller's session. All locks and owners in the call belong to it.
     pub session: SessionId,
@@ -32,24 +30,12 @@ pub struct LockRequest {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum LockCall {
     /// Find a conflicting lock. Returns [`LockReply::InTheWay`].
-    Test {
-        /// The file.
-        ino: InodeId,
-        /// The lock.
-        lock: FileLock,
-    },
+    Test { ino: InodeId, lock: FileLock },
     /// Acquire the lock without waiting.
-    Try {
-        /// The file.
-        ino: InodeId,
-        /// The lock.
-        lock: FileLock,
-    },
+    Try { ino: InodeId, lock: FileLock },
     /// Acquire the lock, or keep waiting for it. After [`LockReply::Waits`], the caller must poll again soon.
     Wait {
-        /// The file.
         ino: InodeId,
-        /// The lock.
         lock: FileLock,
         /// Id of the wait. The session chooses a new one for each lock that it waits for.
         wait: u64,
@@ -62,9 +48,7 @@ pub enum LockCall {
     /// Cancel a lock request. Refused if the lock was already granted and the owner's previous locks cannot be
     /// restored.
     Withdraw {
-        /// The file.
         ino: InodeId,
-        /// The lock.
         lock: FileLock,
         /// Id of the wait; 0 if there was none.
         wait: u64,
@@ -75,14 +59,12 @@ pub enum LockCall {
     },
     /// Release an owner's locks on a byte range.
     Unlock {
-        /// The file.
         ino: InodeId,
         /// The owner and the range.
         span: LockSpan,
     },
     /// Release all locks that were acquired through an open file.
     Close {
-        /// The file.
         ino: InodeId,
         /// The open file.
         handle: u64,

@@ -59,7 +59,6 @@ pub struct Settings {
 
 impl Settings {
     /// Bytes reserved for rebuilds on a drive of this capacity.
-    #[must_use]
     pub fn spare_bytes(&self, capacity_bytes: u64) -> u64 {
         // Compaction writes before it frees. On a smaller drive, the ends of segments would waste this share.
         let for_compaction = if capacity_bytes >= 4 << 30 { capacity_bytes / 200 } else { 0 };
@@ -84,7 +83,6 @@ impl Default for Settings {
 /// A storage host.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct HostEntry {
-    /// Its id.
     pub id: HostId,
     /// Its name, unique in the cluster.
     pub name: String,
@@ -103,7 +101,6 @@ impl HostEntry {
     pub const LOST_ADDRESS: &str = "0.0.0.0:0";
 
     /// Whether a recovery has left the host out. Its metadata is outdated, so the other hosts refuse it.
-    #[must_use]
     pub fn is_lost(&self) -> bool {
         self.address == Self::LOST_ADDRESS
     }
@@ -122,7 +119,6 @@ pub enum HostState {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(from = "class::EncodedDrive", into = "class::EncodedDrive")]
 pub struct DriveEntry {
-    /// Its id.
     pub id: DriveId,
     /// The host it is in.
     pub host: HostId,
@@ -164,7 +160,6 @@ pub enum DriveState {
 /// An ordered list of drives in distinct hosts; chunk i of a stripe of the group is on drive i.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct PlacementGroup {
-    /// Its id.
     pub id: PgId,
     /// Data and parity chunks.
     pub geometry: Geometry,
@@ -205,7 +200,6 @@ impl PlacementGroup {
     }
 
     /// Whether a drive may hold chunks of this group that readers still use.
-    #[must_use]
     pub fn is_held_by(&self, drive: DriveId) -> bool {
         self.drives.contains(&drive) || self.moves.iter().any(|slot| slot.from.contains(&drive))
     }
@@ -214,7 +208,6 @@ impl PlacementGroup {
 /// Where a metadata shard is kept.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ShardEntry {
-    /// The shard.
     pub id: ShardId,
     /// The hosts that should have a replica, preferred leader first. Never empty, and without duplicates.
     pub replicas: Vec<HostId>,
@@ -223,7 +216,6 @@ pub struct ShardEntry {
 /// A filesystem.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FsEntry {
-    /// Its id.
     pub id: FsId,
     /// Its name, unique in the cluster.
     pub name: String,
@@ -240,19 +232,16 @@ impl FsEntry {
     pub const RESTORING_SUFFIX: &str = "~restoring";
 
     /// Whether its deletion has begun and has not finished.
-    #[must_use]
     pub fn is_being_deleted(&self) -> bool {
         self.name.ends_with(Self::DELETING_SUFFIX)
     }
 
     /// Whether a restore or a clone is writing it.
-    #[must_use]
     pub fn is_being_restored(&self) -> bool {
         self.name.ends_with(Self::RESTORING_SUFFIX)
     }
 
     /// The name that it was created with.
-    #[must_use]
     pub fn given_name(&self) -> &str {
         let without = |suffix: &str| self.name.strip_suffix(suffix);
         without(Self::DELETING_SUFFIX).or_else(|| without(Self::RESTORING_SUFFIX)).unwrap_or(&self.name)
@@ -262,7 +251,6 @@ impl FsEntry {
 /// A cold tier attached to a filesystem. Credentials are not part of the map; only hosts can fetch them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct TierEntry {
-    /// Its id.
     pub id: TierId,
     /// The filesystem it is attached to.
     pub fs: FsId,
@@ -278,19 +266,16 @@ pub struct TierEntry {
 
 impl ClusterMap {
     /// Looks up a host by id.
-    #[must_use]
     pub fn host(&self, id: HostId) -> Option<&HostEntry> {
         self.hosts.binary_search_by_key(&id, |host| host.id).ok().map(|at| &self.hosts[at])
     }
 
     /// Looks up a drive by id.
-    #[must_use]
     pub fn drive(&self, id: DriveId) -> Option<&DriveEntry> {
         self.drives.binary_search_by_key(&id, |drive| drive.id).ok().map(|at| &self.drives[at])
     }
 
     /// Looks up a placement group by id.
-    #[must_use]
     pub fn group(&self, id: PgId) -> Option<&PlacementGroup> {
         self.groups.binary_search_by_key(&id, |group| group.id).ok().map(|at| &self.groups[at])
     }
@@ -302,32 +287,27 @@ impl ClusterMap {
     }
 
     /// A filesystem's compression setting.
-    #[must_use]
     pub fn compression(&self, fs: FsId) -> Compression {
         self.filesystems.iter().find(|entry| entry.id == fs).map_or(Compression::None, |entry| entry.compression)
     }
 
     /// Looks up a filesystem by name.
-    #[must_use]
     pub fn filesystem(&self, name: &str) -> Option<&FsEntry> {
         self.filesystems.iter().find(|f| f.name == name)
     }
 
     /// Looks up a host by name.
-    #[must_use]
     pub fn host_named(&self, name: &str) -> Option<&HostEntry> {
         self.hosts.iter().find(|host| host.name == name)
     }
 
     /// Whether new stripes may be put on a drive: it is up, and neither it nor its host is being drained.
-    #[must_use]
     pub fn drive_takes_new(&self, id: DriveId) -> bool {
         let Some(drive) = self.drive(id) else { return false };
         self.drive_is_up(id) && !drive.draining && self.host(drive.host).is_some_and(|host| !host.draining)
     }
 
     /// Whether a drive is active and its host is up.
-    #[must_use]
     pub fn drive_is_up(&self, id: DriveId) -> bool {
         self.drive(id).is_some_and(|d| {
             d.state == DriveState::Active && self.host(d.host).is_some_and(|h| h.state == HostState::Up)

@@ -39,7 +39,6 @@ pub use split::{Layout, MovedName, PartFacts};
 /// A call to a shard.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct MetaRequest {
-    /// The shard.
     pub shard: ShardId,
     /// Map epoch the caller has.
     pub epoch: Epoch,
@@ -88,7 +87,6 @@ impl From<MetaReply> for MetaAnswer {
 pub enum MetaCall {
     /// An operation that changes no durable state.
     Read {
-        /// The filesystem.
         fs: FsId,
         /// The caller's session.
         session: SessionId,
@@ -123,7 +121,6 @@ pub enum StripeCall {
     /// Report chunks that are missing or corrupt on a drive, so that they are repaired. The shard ignores chunks that
     /// it does not rely on.
     Lost {
-        /// The drive.
         drive: DriveId,
         /// Stripe and chunk index, at most [`forebay_types::limits::STRIPES_PER_QUESTION`].
         chunks: Vec<(StripeId, u8)>,
@@ -137,7 +134,6 @@ pub enum StripeCall {
     References {
         /// The first stripe. Those of other shards than its own are left out.
         first: StripeId,
-        /// The last stripe.
         last: StripeId,
         /// Where to continue; empty at the start.
         from: bytes::Bytes,
@@ -147,7 +143,6 @@ pub enum StripeCall {
 /// A mutation with its id and its caller's credentials.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Mutation {
-    /// The filesystem.
     pub fs: FsId,
     /// The mutation's id, for exactly-once execution.
     pub id: OpId,

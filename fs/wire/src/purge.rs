@@ -33,7 +33,6 @@ pub struct PurgePolicy {
 
 impl PurgePolicy {
     /// The largest error of a clock that is ignored.
-    #[must_use]
     pub fn tolerance_s(&self) -> u64 {
         (self.notice_s.min(self.grace_s) / 20).clamp(3, 3_600)
     }

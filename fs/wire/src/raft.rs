@@ -14,10 +14,7 @@ pub enum RaftRequest {
     /// Messages, in the order they were sent.
     Messages(Vec<RaftMessage>),
     /// Start a snapshot transfer of a shard.
-    OpenState {
-        /// The shard.
-        shard: ShardId,
-    },
+    OpenState { shard: ShardId },
     /// Get the next page of a snapshot.
     NextRows {
         /// The transfer id from [`RaftReply::State`].
@@ -27,14 +24,12 @@ pub enum RaftRequest {
     },
     /// Get the digest of a replica's state, which a log entry has asked for. Returns [`RaftReply::Digest`].
     Digest {
-        /// The shard.
         shard: ShardId,
         /// The id in that entry.
         id: u64,
     },
     /// Replace a replica's state with that of another replica. Returns [`RaftReply::Taken`] once that has begun.
     Replace {
-        /// The shard.
         shard: ShardId,
         /// The host to fetch the state from.
         from: HostId,
@@ -105,11 +100,9 @@ pub enum RaftBody {
     Append {
         /// Index of the entry before the first.
         index: u64,
-        /// Its term.
         log_term: u64,
         /// The leader's commit index.
         commit: u64,
-        /// The entries.
         entries: Vec<RaftEntry>,
     },
     /// Reply to an append.
@@ -131,7 +124,6 @@ pub enum RaftBody {
         pre: bool,
         /// Last index of the candidate's log.
         index: u64,
-        /// Its term.
         log_term: u64,
         /// The candidate's commit index.
         commit: u64,
@@ -169,7 +161,6 @@ pub enum RaftBody {
     FetchState {
         /// Index the sender has applied.
         index: u64,
-        /// Its term.
         log_term: u64,
     },
     /// The snapshot transfer failed. The leader should send [`RaftBody::FetchState`] again.
@@ -181,9 +172,7 @@ pub enum RaftBody {
 /// One entry of a log.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct RaftEntry {
-    /// Its term.
     pub term: u64,
-    /// Its index.
     pub index: u64,
     /// Its content.
     pub data: RaftData,

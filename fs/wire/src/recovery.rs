@@ -38,7 +38,6 @@ pub struct RecoveryOrder {
 /// A replica that has a state, as its host has stored it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct StoredReplica {
-    /// The shard.
     pub shard: ShardId,
     /// The highest term that it has seen.
     pub term: u64,

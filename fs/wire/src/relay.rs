@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 pub struct Enclosed {
     /// The number of its [`Service`](crate::frame::Service).
     pub service: u8,
-    /// Its body.
     pub body: Bytes,
 }
 

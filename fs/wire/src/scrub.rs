@@ -55,7 +55,6 @@ pub struct ScrubFindings {
 /// The damage of one kind.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Damage {
-    /// The kind.
     pub kind: DamageKind,
     /// The number of replicas or files.
     pub count: u64,
@@ -80,7 +79,6 @@ pub enum DamageKind {
 
 impl DamageKind {
     /// The code of its alert, which `--json` also uses.
-    #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
             Self::ReplicaReplaced => "replica-replaced",
@@ -92,7 +90,6 @@ impl DamageKind {
     }
 
     /// What to do about it.
-    #[must_use]
     pub const fn remedy(self) -> &'static str {
         match self {
             Self::ReplicaReplaced => {

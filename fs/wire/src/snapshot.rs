@@ -24,11 +24,9 @@ pub struct SnapshotEntry {
     pub id: FsId,
     /// The filesystem that it is of.
     pub fs: FsId,
-    /// Its name.
     pub name: String,
     /// When it was requested, in seconds since 1970.
     pub time_s: i64,
-    /// Its state.
     pub state: SnapshotState,
     /// The schedule that took it, if any.
     pub schedule: Option<String>,
@@ -37,7 +35,6 @@ pub struct SnapshotEntry {
 /// A rule that takes snapshots at an interval and deletes the old ones.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Schedule {
-    /// The filesystem.
     pub fs: FsId,
     /// Its name, with which the names of its snapshots begin.
     pub name: String,
@@ -61,13 +58,11 @@ pub struct CopyJob {
 impl CopyJob {
     /// The job that a recovery adds for each filesystem. It has no source of its own, and finishes the
     /// copies that only some shards have made.
-    #[must_use]
     pub fn catch_up(id: FsId, into: FsId) -> Self {
         Self { id, snapshot: FsId(0), into }
     }
 
     /// Whether [`Self::catch_up`] has made it.
-    #[must_use]
     pub fn is_catch_up(&self) -> bool {
         self.snapshot == FsId(0)
     }
@@ -78,7 +73,6 @@ impl CopyJob {
 pub struct SnapshotCatalog {
     /// The snapshots, by id.
     pub snapshots: Vec<SnapshotEntry>,
-    /// The schedules.
     pub schedules: Vec<Schedule>,
     /// The running clones and restores.
     pub copies: Vec<CopyJob>,
@@ -93,7 +87,6 @@ pub struct SnapshotCatalog {
 pub enum SnapshotAdmin {
     /// Take a snapshot.
     Create {
-        /// The filesystem.
         fs: FsId,
         /// The snapshot's name.
         name: String,
@@ -121,7 +114,6 @@ pub enum SnapshotAdmin {
     SetSchedule(Schedule),
     /// Remove a schedule. Its snapshots stay.
     RemoveSchedule {
-        /// The filesystem.
         fs: FsId,
         /// The schedule's name.
         name: String,

@@ -142,7 +142,6 @@ impl Operation {
     pub const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Metadata];
 
     /// The word for it in counter names and metric labels.
-    #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -152,7 +151,6 @@ impl Operation {
     }
 
     /// The name of the counter of these operations.
-    #[must_use]
     pub const fn count_name(self) -> &'static str {
         match self {
             Self::Read => CHUNK_READS,
@@ -162,7 +160,6 @@ impl Operation {
     }
 
     /// The name of the counter of one latency bucket.
-    #[must_use]
     pub fn bucket_name(self, bucket: usize) -> String {
         match LATENCY_BOUNDS_US.get(bucket) {
             Some(bound) => format!("{LATENCY_PREFIX}{}_to_{bound}us", self.word()),
@@ -171,7 +168,6 @@ impl Operation {
     }
 
     /// The name of the counter that sums the latencies, in microseconds.
-    #[must_use]
     pub fn sum_name(self) -> String {
         format!("{LATENCY_PREFIX}{}_sum_us", self.word())
     }
@@ -188,14 +184,12 @@ pub struct Latencies {
 
 impl Latencies {
     /// Number of operations.
-    #[must_use]
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
 }
 
 /// The names of a service's two request counters: from clients, and from other hosts.
-#[must_use]
 pub const fn requests(service: Service) -> [&'static str; 2] {
     match service {
         Service::Meta => ["client_requests_meta", "host_requests_meta"],
@@ -219,27 +213,23 @@ pub struct HostStats {
 
 impl HostStats {
     /// Looks up a counter by name; 0 if the host did not report it.
-    #[must_use]
     pub fn get(&self, name: &str) -> u64 {
         self.counts.iter().find(|(known, _)| known == name).map_or(0, |(_, value)| *value)
     }
 
     /// The latencies of one kind of operation; all 0 if the host did not report them.
-    #[must_use]
     pub fn latencies(&self, operation: Operation) -> Latencies {
         let buckets = std::array::from_fn(|bucket| self.get(&operation.bucket_name(bucket)));
         Latencies { buckets, sum_us: self.get(&operation.sum_name()) }
     }
 
     /// Total requests to all services: from clients, and from other hosts.
-    #[must_use]
     pub fn requests(&self) -> [u64; 2] {
         let of = |end: usize| Service::ALL.into_iter().map(|service| self.get(requests(service)[end])).sum();
         [of(0), of(1)]
     }
 
     /// Bytes that the store wrote to its disk.
-    #[must_use]
     pub fn store_written_bytes(&self) -> u64 {
         [STORE_LOG_BYTES, STORE_FLUSH_BYTES, STORE_COMPACTION_BYTES].into_iter().map(|name| self.get(name)).sum()
     }
@@ -248,7 +238,6 @@ impl HostStats {
 /// The state of a node's read cache.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ReadCacheStatus {
-    /// Capacity in bytes.
     pub capacity_bytes: u64,
     /// Bytes currently cached.
     pub used_bytes: u64,
@@ -261,7 +250,6 @@ pub struct ReadCacheStatus {
 /// The state of a node's passthrough cache: local copies of whole files, which the kernel reads without FUSE requests.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct PassthroughStatus {
-    /// Capacity in bytes.
     pub capacity_bytes: u64,
     /// Bytes in use, including copies in progress.
     pub used_bytes: u64,

@@ -45,7 +45,6 @@ pub struct StoreSettings {
 /// One gateway of a store.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Endpoint {
-    /// Its URL.
     pub url: String,
     /// Its share of the requests, relative to the others.
     pub weight: u16,
@@ -88,7 +87,6 @@ pub enum StoreAuth {
     WebIdentity {
         /// The URL of the STS service; empty for Amazon's in the region.
         endpoint: String,
-        /// The role.
         role_arn: String,
         /// File on each host with the token.
         token_file: String,
@@ -140,7 +138,6 @@ pub enum StoreOption {
 
 impl StoreSettings {
     /// Returns the settings of a tier that has at most one endpoint and one key pair, as all had in release 0.1.0.
-    #[must_use]
     pub fn basic(endpoint: &str, region: &str, credentials: &TierCredentials) -> Self {
         let endpoints = Vec::from_iter((!endpoint.is_empty()).then(|| Endpoint { url: endpoint.into(), weight: 1 }));
         let auth = match credentials.access_key.is_empty() {
@@ -188,10 +185,7 @@ pub enum StoreRequest {
         write: bool,
     },
     /// Switch running transfers to a tier's current settings. The report is empty.
-    Reload {
-        /// The tier.
-        tier: TierId,
-    },
+    Reload { tier: TierId },
 }
 
 /// The result of a trial that found a store usable.

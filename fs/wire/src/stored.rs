@@ -15,14 +15,12 @@ pub struct Tag(u32);
 
 impl Tag {
     /// An extension that a reader may ignore. Numbers start at 1.
-    #[must_use]
     pub const fn optional(number: u16) -> Self {
         assert!(number > 0, "extension numbers start at 1");
         Self((number as u32) << 1)
     }
 
     /// An extension without which the record would be misread. Numbers start at 1.
-    #[must_use]
     pub const fn required(number: u16) -> Self {
         Self(Self::optional(number).0 | 1)
     }
@@ -96,7 +94,6 @@ impl Extensions {
 }
 
 /// Encodes a record.
-#[must_use]
 pub fn encode<T: Serialize>(version: u8, body: &T, extensions: &Extensions) -> Vec<u8> {
     // Encoded numbers take about half of their size in memory.
     let mut bytes = Vec::with_capacity((size_of::<T>() / 2).clamp(16, 160));

@@ -21,14 +21,12 @@ pub use self::warm::{DataMove, DataMoved, STRIPES_PER_MOVE, WarmStep};
 pub enum TierRequest {
     /// Start a task, or join it.
     Start {
-        /// The task's id.
         task: TaskId,
         /// What to do.
         spec: Box<TaskSpec>,
     },
     /// Get a task's progress.
     Poll {
-        /// The task's id.
         task: TaskId,
         /// Reply when `version` has changed or after this many milliseconds, whichever is first.
         wait_ms: u32,
@@ -36,13 +34,9 @@ pub enum TierRequest {
         version: u64,
     },
     /// Stop a task. Completed work is not undone.
-    Cancel {
-        /// The task's id.
-        task: TaskId,
-    },
+    Cancel { task: TaskId },
     /// Check a source as a user, without importing it. Returns its file and byte counts, or an error.
     Probe {
-        /// The tier.
         tier: TierId,
         /// Key prefix below the tier's root.
         prefix: String,
@@ -54,9 +48,7 @@ pub enum TierRequest {
     /// Refuse tasks that could make files depend on a tier, so that its use can be checked before it is detached.
     /// Returns [`TierReply::Fenced`].
     Fence {
-        /// The filesystem.
         fs: FsId,
-        /// The tier.
         tier: TierId,
         /// Identifies the fence; the same token renews it.
         token: Uuid,
@@ -66,7 +58,6 @@ pub enum TierRequest {
     /// Like [`Self::Probe`], but a source is filtered as an import would filter it, and a
     /// destination is tried with a write that leaves nothing behind. Returns [`TierReply::Surveyed`].
     Survey {
-        /// The tier.
         tier: TierId,
         /// Key prefix below the tier's root.
         prefix: String,
@@ -89,10 +80,7 @@ pub enum TierRequest {
         step: ShareStep,
     },
     /// Get what a finished import or export has left out. Returns [`TierReply::LeftOut`].
-    LeftOut {
-        /// The task's id.
-        task: TaskId,
-    },
+    LeftOut { task: TaskId },
     /// Try the settings of a store, or switch to new ones. Returns [`TierReply::Tried`].
     Store(Box<crate::store::StoreRequest>),
     /// Read cold data without recalling it, for a snapshot. Returns [`TierReply::Data`].
@@ -104,7 +92,6 @@ pub enum TierRequest {
     },
     /// Write the object that identifies a tier. Returns an empty [`TierReply::Tried`].
     Identity {
-        /// The tier.
         tier: TierId,
         /// When to write it.
         step: IdentityStep,
@@ -114,7 +101,6 @@ pub enum TierRequest {
     ReadColdOf {
         /// The filesystem or the snapshot.
         fs: FsId,
-        /// The file.
         ino: InodeId,
         /// The offset of the data in the file.
         offset: u64,
@@ -125,7 +111,6 @@ pub enum TierRequest {
     },
     /// List the generations of a checkpoint. It is polled like a probe.
     Generations {
-        /// The tier.
         tier: TierId,
         /// The checkpoint's prefix.
         prefix: String,
@@ -135,7 +120,6 @@ pub enum TierRequest {
     /// Look for the marker that another host has just written beside a tier's identity. Returns an empty
     /// [`TierReply::Tried`], or [`TierError::Missing`] if this host sees the identity without it.
     FindMarker {
-        /// The tier.
         tier: TierId,
         /// The marker's random name.
         marker: TaskId,
@@ -143,10 +127,7 @@ pub enum TierRequest {
     /// Move data of a shard that this host leads to the other class of drives. Returns [`TierReply::DataMoved`].
     MoveData(Box<DataMove>),
     /// Get the place that a finished export has chosen. Returns [`TierReply::Destination`].
-    Destination {
-        /// The task's id.
-        task: TaskId,
-    },
+    Destination { task: TaskId },
     /// Look for an export on this host that one with this claim must wait for. Returns [`TierReply::ExportFound`].
     FindExport(ExportClaim),
 }
@@ -196,7 +177,6 @@ pub enum ShareStep {
 /// What a share does.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ShareSpec {
-    /// The filesystem.
     pub fs: FsId,
     /// The kind of task.
     pub kind: ShareKind,
@@ -235,11 +215,9 @@ pub struct TierUser {
 pub enum TaskSpec {
     /// Create a file below a directory for every object below a prefix. Copies no data.
     Import {
-        /// The filesystem.
         fs: FsId,
         /// The directory.
         into: InodeId,
-        /// The tier.
         tier: TierId,
         /// Key prefix below the tier's root. If it is the key of an object rather than a directory, that one file is
         /// imported.
@@ -262,7 +240,6 @@ pub enum TaskSpec {
     },
     /// Copy cold and warm data to the hot tier.
     Recall {
-        /// The filesystem.
         fs: FsId,
         /// A file or a directory (everything below it).
         root: InodeId,
@@ -271,7 +248,6 @@ pub enum TaskSpec {
     },
     /// Make sure that data is in a cold tier, then free the hot copy.
     Evict {
-        /// The filesystem.
         fs: FsId,
         /// A file or a directory.
         root: InodeId,
@@ -282,11 +258,9 @@ pub enum TaskSpec {
     },
     /// Copy files to a cold tier as plain objects, verify them, then write the manifest and last the marker.
     Export {
-        /// The filesystem.
         fs: FsId,
         /// A file or a directory.
         root: InodeId,
-        /// The tier.
         tier: TierId,
         /// Key prefix below the tier's root.
         prefix: String,
@@ -302,14 +276,7 @@ pub enum TaskSpec {
         label: String,
     },
     /// Remove everything below a directory, and the directory.
-    Remove {
-        /// The filesystem.
-        fs: FsId,
-        /// Its parent.
-        parent: InodeId,
-        /// Its name.
-        name: String,
-    },
+    Remove { fs: FsId, parent: InodeId, name: String },
     /// Export an output of a job.
     Deliver(Box<Delivery>),
     /// Import a source for a user, following its symlinks.
@@ -324,7 +291,6 @@ pub enum TaskSpec {
     /// Delete the evicted objects that no file references. `files` and `bytes` count the objects found, and
     /// `done_files` and `done_bytes` those deleted.
     Collect {
-        /// The filesystem.
         fs: FsId,
         /// Count the objects without deleting them.
         dry_run: bool,
@@ -332,44 +298,28 @@ pub enum TaskSpec {
         legacy: bool,
     },
     /// Write a snapshot's data and metadata to a tier.
-    Upload {
-        /// The filesystem.
-        fs: FsId,
-        /// The snapshot.
-        snapshot: FsId,
-        /// The tier.
-        tier: TierId,
-    },
+    Upload { fs: FsId, snapshot: FsId, tier: TierId },
     /// Create the files of an upload in a new filesystem. Copies no data.
     Download {
-        /// The filesystem.
         fs: FsId,
-        /// The tier.
         tier: TierId,
         /// Key of the upload's manifest below the tier's root.
         manifest: String,
     },
     /// Delete a filesystem's own records from a tier that it no longer needs: the tier's identity, and the claim of a
     /// download.
-    ReleaseTier {
-        /// The filesystem.
-        fs: FsId,
-        /// The tier.
-        tier: TierId,
-    },
+    ReleaseTier { fs: FsId, tier: TierId },
     /// Deliver a running job's files, or work on a checkpoint.
     Job(Box<JobTask>),
     /// Copy the live data of the evicted objects that are less than half in use into new ones. The progress counts the
     /// old objects and their live bytes. The next collection deletes them.
     CompactEvicted {
-        /// The filesystem.
         fs: FsId,
         /// Only count.
         dry_run: bool,
     },
     /// Move data to the warm drives, or evict it from there.
     Warm {
-        /// The filesystem.
         fs: FsId,
         /// What to do.
         step: WarmStep,
@@ -379,7 +329,6 @@ pub enum TaskSpec {
 /// An export of a path in a job's view. Symbolic links are followed inside the view, with the user's permissions.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Delivery {
-    /// The filesystem.
     pub fs: FsId,
     /// The view's directory.
     pub view: InodeId,
@@ -388,7 +337,6 @@ pub struct Delivery {
     pub view_path: String,
     /// Path of the output below the view.
     pub path: String,
-    /// The tier.
     pub tier: TierId,
     /// Key prefix below the tier's root. A single file is put below a prefix that is empty or ends in `/`, and becomes
     /// the object of that name otherwise.
@@ -421,9 +369,7 @@ impl Delivery {
 /// The bytes of one file that are only in one cold tier.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ColdFile {
-    /// The file.
     pub ino: InodeId,
-    /// The tier.
     pub tier: TierId,
     /// How many bytes.
     pub bytes: u64,
@@ -451,7 +397,6 @@ pub enum TierReply {
     Probed {
         /// Objects below the prefix.
         files: u64,
-        /// Their bytes.
         bytes: u64,
         /// For a prefix that is one object: its last component, which an import gives the file as its name.
         file: Option<String>,
@@ -471,7 +416,6 @@ pub enum TierReply {
     Surveyed {
         /// Objects that the patterns select.
         files: u64,
-        /// Their bytes.
         bytes: u64,
         /// The patterns that match no object.
         unmatched: Vec<String>,
@@ -510,7 +454,6 @@ pub enum TierReply {
 pub struct Progress {
     /// Increases with every change.
     pub version: u64,
-    /// The task's state.
     pub state: TaskState,
     /// Files found so far.
     pub files: u64,
@@ -546,14 +489,10 @@ pub enum TaskState {
 pub enum TierError {
     /// The source does not exist.
     #[error("{url} does not exist")]
-    Missing {
-        /// Its URL.
-        url: String,
-    },
+    Missing { url: String },
     /// The store or the file's mode forbids it.
     #[error("access to {url} was denied: {reason}")]
     Forbidden {
-        /// Its URL.
         url: String,
         /// The store's error message.
         reason: String,
@@ -561,7 +500,6 @@ pub enum TierError {
     /// The object has changed since it was imported.
     #[error("{url} has changed since it was imported (was {expected}, is {found})")]
     Changed {
-        /// Its URL.
         url: String,
         /// Entity tag at import.
         expected: String,
@@ -570,14 +508,10 @@ pub enum TierError {
     },
     /// A key exists that may not be replaced.
     #[error("{url} exists already")]
-    Exists {
-        /// Its URL.
-        url: String,
-    },
+    Exists { url: String },
     /// The store cannot be reached or is failing; worth trying again.
     #[error("{url} cannot be reached: {reason}")]
     Unavailable {
-        /// Its URL.
         url: String,
         /// The underlying error.
         reason: String,
@@ -585,7 +519,6 @@ pub enum TierError {
     /// A written object failed verification.
     #[error("{url} failed verification: {reason}")]
     Verify {
-        /// Its URL.
         url: String,
         /// What differs.
         reason: String,
@@ -593,7 +526,6 @@ pub enum TierError {
     /// A key cannot be a file name, for example `..` or a name that is too long.
     #[error("{url} cannot be copied as a file: {reason}")]
     BadName {
-        /// Its URL.
         url: String,
         /// What is wrong.
         reason: String,
@@ -608,27 +540,16 @@ pub enum TierError {
     },
     /// A hold protects the data from eviction.
     #[error("{path} is held by {holder}")]
-    Held {
-        /// The path.
-        path: String,
-        /// The holder.
-        holder: String,
-    },
+    Held { path: String, holder: String },
     /// The tier is not attached.
     #[error("{tier} is not attached to the filesystem")]
-    NoTier {
-        /// The tier.
-        tier: TierId,
-    },
+    NoTier { tier: TierId },
     /// This host has no running or remembered task with that id.
     #[error("no such task on this host")]
     NoTask,
     /// The host has reached its task limit.
     #[error("the host is at its limit of {limit} tasks")]
-    TooManyTasks {
-        /// The limit.
-        limit: u32,
-    },
+    TooManyTasks { limit: u32 },
     /// The request is invalid.
     #[error("{reason}")]
     Invalid {
@@ -644,21 +565,16 @@ pub enum TierError {
     /// A part of an output that cannot be copied.
     #[error("{path} {reason}")]
     NotCopyable {
-        /// The path.
         path: String,
         /// Why it cannot be copied.
         reason: String,
     },
     /// The object is in an archive storage class.
     #[error("{url} is archived")]
-    Archived {
-        /// Its URL.
-        url: String,
-    },
+    Archived { url: String },
     /// The store or its settings rule the request out; trying again cannot help.
     #[error("{url} cannot be used: {reason}")]
     Rejected {
-        /// Its URL.
         url: String,
         /// The cause, with a remedy if one is known.
         reason: String,
@@ -667,7 +583,6 @@ pub enum TierError {
 
 impl TierError {
     /// Whether a later retry may succeed without manual intervention.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Unavailable { .. } | Self::TooManyTasks { .. } | Self::NoTask => true,

@@ -35,12 +35,7 @@ pub enum Target {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
     /// Look a name up, and pass the result to [`Resolver::found`].
-    Lookup {
-        /// The directory.
-        dir: InodeId,
-        /// The name.
-        name: Vec<u8>,
-    },
+    Lookup { dir: InodeId, name: Vec<u8> },
     /// Resolution has finished.
     Done(Target),
 }
@@ -78,7 +73,6 @@ fn components(path: &[u8]) -> impl DoubleEndedIterator<Item = Vec<u8>> {
 
 impl Resolver {
     /// Resolves `path` from the directory at `start`. The job saw the directory `view` at the absolute `view_path`.
-    #[must_use]
     pub fn new(view: InodeId, view_path: &str, start: Trail, path: &[u8]) -> Self {
         let (view_path, pending) = (components(view_path.as_bytes()).collect(), components(path).collect());
         Self { view, view_path, outside: None, trail: start, pending, links: 0, failure: None }

@@ -28,7 +28,6 @@ pub const INCOMPLETE_REASON: &str = "has lost writes ('setfattr -x user.forebay.
 
 /// Returns an [`ORIGIN`] record that is valid for the inode's next version, if `record` is valid for `version`. Applying a
 /// log entry depends on this, so it must never change.
-#[must_use]
 pub fn origin_for_next_version(record: &[u8], version: u64) -> Option<Vec<u8>> {
     // No key or ETag can contain this, because JSON escapes their quotes.
     let field = |version: u64| format!(r#","version":{version},"file":"#);
@@ -37,20 +36,17 @@ pub fn origin_for_next_version(record: &[u8], version: u64) -> Option<Vec<u8>> {
 }
 
 /// Whether an attribute holds Forebay's own state.
-#[must_use]
 pub fn is_internal(name: &[u8]) -> bool {
     name.starts_with(PREFIX.as_bytes()) || name == HASHES.as_bytes()
 }
 
 /// Whether only Forebay may change an attribute. An administrator may set holds and freeze directories by hand.
-#[must_use]
 pub fn is_read_only(name: &[u8]) -> bool {
     is_internal(name) && !name.starts_with(HOLD_PREFIX.as_bytes()) && name != frozen::XATTR.as_bytes()
 }
 
 /// Whether an attribute is a setting or a job's state, which a restore leaves as it is and a clone does not copy. The
 /// others describe their file. Applying a log entry depends on this, so it must never change.
-#[must_use]
 pub fn is_setting(name: &[u8]) -> bool {
     name.starts_with(PREFIX.as_bytes()) && name != ORIGIN.as_bytes() && name != frozen::XATTR.as_bytes()
 }
@@ -63,7 +59,6 @@ pub const STAGER_PREFIX: &str = "trusted.forebay-";
 pub const WORKSPACE: &str = "trusted.forebay-workspace";
 
 /// Whether an attribute is Forebay's own, which a node's credential cannot change.
-#[must_use]
 pub fn is_reserved(name: &[u8]) -> bool {
     name.starts_with(b"trusted.forebay")
 }

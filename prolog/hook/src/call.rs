@@ -27,20 +27,17 @@ pub struct Deadline {
 
 impl Deadline {
     /// Starts the clock.
-    #[must_use]
     pub fn start(budget: Duration) -> Self {
         Self { start: Instant::now(), budget }
     }
 
     /// The whole budget, in milliseconds.
-    #[must_use]
     pub fn budget_ms(self) -> u64 {
         u64::try_from(self.budget.as_millis()).unwrap_or(u64::MAX)
     }
 
     /// The daemon's share of the budget, in milliseconds. 1/10 is held back so that the daemon's own, more specific,
     /// timeout error arrives before the hook's deadline.
-    #[must_use]
     pub fn daemon_budget_ms(self) -> u64 {
         self.budget_ms() - self.budget_ms() / 10
     }
@@ -52,7 +49,6 @@ impl Deadline {
     }
 
     /// Returns the time left, or `None` if the deadline has passed.
-    #[must_use]
     pub fn remaining(self) -> Option<Duration> {
         self.budget.checked_sub(self.start.elapsed()).filter(|left| !left.is_zero())
     }
@@ -63,16 +59,10 @@ impl Deadline {
 pub enum CallError {
     /// The socket is missing or has no listener.
     #[error("no Forebay client at {}: {source}; mount the filesystem, or see the client's log", socket.display())]
-    Away {
-        /// The socket.
-        socket: PathBuf,
-        /// The underlying error.
-        source: io::Error,
-    },
+    Away { socket: PathBuf, source: io::Error },
     /// The budget ran out.
     #[error("the Forebay client at {} did not answer within {budget_ms} ms; check its log", socket.display())]
     Late {
-        /// The socket.
         socket: PathBuf,
         /// The budget, in milliseconds.
         budget_ms: u64,
@@ -80,23 +70,16 @@ pub enum CallError {
     /// The listening process belongs neither to root nor to the hook's own user.
     #[error("{} belongs to a process of user {uid}, not of root, so it is not used; find out what created it", socket.display())]
     Stranger {
-        /// The socket.
         socket: PathBuf,
         /// The listener's user id.
         uid: u32,
     },
     /// The connection broke.
     #[error("connection to the Forebay client at {} broke: {source}; check its log", socket.display())]
-    Broken {
-        /// The socket.
-        socket: PathBuf,
-        /// The underlying error.
-        source: io::Error,
-    },
+    Broken { socket: PathBuf, source: io::Error },
     /// The response is not a valid reply.
     #[error("the Forebay client at {} answered {reason}; install the same version of client and hooks", socket.display())]
     Garbled {
-        /// The socket.
         socket: PathBuf,
         /// What is wrong with it.
         reason: String,

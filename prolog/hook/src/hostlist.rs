@@ -116,7 +116,6 @@ fn number(digits: &str) -> Result<u64, &'static str> {
 }
 
 /// Compresses names into a hostlist, keeping their order. Adjacent names with consecutive numbers share a range.
-#[must_use]
 pub fn compress<S: AsRef<str>>(names: &[S]) -> String {
     let mut groups: Vec<Group<'_>> = Vec::new();
     for name in names {

@@ -36,7 +36,6 @@ impl MountFault {
     }
 
     /// The fault as the job's user sees it.
-    #[must_use]
     pub fn for_user(&self, node: &str) -> Fault {
         let text = format!(
             "node {node} has no working Forebay mount: {}. The job is not at fault: if it was not requeued, submit it \
@@ -60,7 +59,6 @@ pub enum Client {
 
 impl Client {
     /// Asks the client at `socket` for its status and compares that with the kernel's mount table.
-    #[must_use]
     pub fn probe(socket: &Path, deadline: Deadline) -> Self {
         match call(socket, NodeRequest::Status, deadline) {
             Ok(NodeReply::Status(status)) if is_mounted(Path::new(&status.mountpoint)) => Self::Mounted(status),

@@ -18,19 +18,16 @@ pub const CLIENT_REPLY: &str = "E-CLIENT-REPLY";
 pub const HOOK_ENV: &str = "E-HOOK-ENV";
 
 /// Whether this fault was raised without knowing whether the job uses Forebay.
-#[must_use]
 pub fn is_own(fault: &Fault) -> bool {
     [CLIENT_AWAY, CLIENT_LATE, CLIENT_REPLY, HOOK_ENV, CLUSTER_AWAY].contains(&fault.code.as_str())
 }
 
 /// Whether a later attempt of the job can succeed without its user's help.
-#[must_use]
 pub fn is_retryable(fault: &Fault) -> bool {
     fault.class == FaultClass::Infra && ![NOT_READY, HOOK_ENV].contains(&fault.code.as_str())
 }
 
 /// Returns the fault for a failed request. The cause may affect many nodes, so it is never classed as a node fault.
-#[must_use]
 pub fn call_fault(error: &CallError, node: &str) -> Fault {
     let code = match error {
         CallError::Away { .. } => CLIENT_AWAY,
@@ -41,7 +38,6 @@ pub fn call_fault(error: &CallError, node: &str) -> Fault {
 }
 
 /// Returns the fault for an incomplete or invalid environment.
-#[must_use]
 pub fn env_fault(error: &EnvError, node: &str) -> Fault {
     infra(HOOK_ENV, node, error)
 }

@@ -38,7 +38,6 @@ pub struct Roster {
 
 impl Roster {
     /// Uses the directory of job states at `path`.
-    #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
     }
@@ -64,7 +63,6 @@ impl Roster {
     }
 
     /// Returns a job's entry, if it has one.
-    #[must_use]
     pub fn get(&self, job: u32) -> Option<Presence> {
         let text = fs::read_to_string(self.file(job)).ok()?;
         let mut fields = text.split(' ');
@@ -81,7 +79,6 @@ impl Roster {
     }
 
     /// Whether the node is known to have no job.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         let is_job = |entry: fs::DirEntry| entry.path().extension().is_some_and(|suffix| suffix == RUNNING);
         fs::read_dir(&self.path).is_ok_and(|entries| !entries.flatten().any(is_job))
@@ -96,7 +93,6 @@ impl Roster {
     }
 
     /// Whether jobs without directives need the mount; `None` if no Prolog has read a site configuration.
-    #[must_use]
     pub fn mount_required(&self) -> Option<bool> {
         fs::read_to_string(self.path.join(REQUIRED)).ok()?.parse().ok()
     }

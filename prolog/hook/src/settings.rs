@@ -24,7 +24,6 @@ pub enum SettingsError {
     /// An unknown flag, or one without its value.
     #[error("{flag}: {reason}; valid options are --site FILE, --socket PATH, --job-dir DIR, --budget-ms N")]
     Flag {
-        /// The flag.
         flag: String,
         /// What is wrong with it.
         reason: &'static str,
@@ -57,7 +56,6 @@ pub struct Settings {
 impl Settings {
     /// Loads the settings. The hook's budget is `[section] key` of `site.toml`, written as in `15s`, or else `default`.
     /// Always returns usable settings along with any problems, because a hook must not abort.
-    #[must_use]
     pub fn load(
         args: impl Iterator<Item = OsString>,
         (section, key): (&str, &str),

@@ -24,7 +24,6 @@ pub enum StateError {
     Io {
         /// File or directory.
         path: PathBuf,
-        /// The underlying error.
         source: io::Error,
     },
     /// The file or directory belongs to another user.
@@ -32,7 +31,6 @@ pub enum StateError {
     Stranger {
         /// File or directory.
         path: PathBuf,
-        /// Its owner.
         uid: u32,
     },
     /// The file is too large or is not a valid job state.
@@ -53,13 +51,11 @@ pub struct StateDir {
 
 impl StateDir {
     /// Uses the directory at `path`. [`StateDir::write`] creates it if necessary.
-    #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self { path: path.into() }
     }
 
     /// Returns the path of a job's state file.
-    #[must_use]
     pub fn file(&self, job: u32) -> PathBuf {
         self.path.join(format!("{job}.json"))
     }

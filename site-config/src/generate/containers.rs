@@ -6,7 +6,6 @@
 use crate::schema::SiteConfig;
 
 /// Lines for `apptainer.conf` (or `singularity.conf`).
-#[must_use]
 pub fn apptainer(config: &SiteConfig) -> String {
     let paths = [Some(config.node.mount.clone()), config.dataset_mount(), Some(config.bypass.library.clone())];
     let lines: String = paths.iter().flatten().map(|path| format!("bind path = {}\n", path.display())).collect();
@@ -19,7 +18,6 @@ pub fn apptainer(config: &SiteConfig) -> String {
 }
 
 /// The file `/etc/enroot/mounts.d/50-forebay.fstab`, which Pyxis jobs use too.
-#[must_use]
 pub fn enroot(config: &SiteConfig) -> String {
     let mounts = [
         (Some(config.node.mount.clone()), "x-create=dir,bind,rw"),
@@ -39,7 +37,6 @@ pub fn enroot(config: &SiteConfig) -> String {
 }
 
 /// The values of the Helm chart that come from `site.toml`.
-#[must_use]
 pub fn helm_values(config: &SiteConfig) -> String {
     // JSON is valid YAML, and quotes any name.
     let hosts: serde_json::Value = config.storage.hosts.iter().map(ToString::to_string).collect();

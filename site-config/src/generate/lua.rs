@@ -51,19 +51,16 @@ const MODULE_START: &str = "\
 const MODULE_END: &str = "return { job_submit = job_submit, job_modify = job_modify }\n";
 
 /// Returns the complete `job_submit.lua`.
-#[must_use]
 pub fn job_submit() -> String {
     [SCRIPT_START, &body(), SCRIPT_END].concat()
 }
 
 /// Returns `forebay.lua`: the same code as a module, for a site's own `job_submit.lua` to call.
-#[must_use]
 pub fn job_submit_module() -> String {
     [MODULE_START, &body(), MODULE_END].concat()
 }
 
 /// Returns `burst_buffer.lua`, for jobs with `gate=bb`.
-#[must_use]
 pub fn burst_buffer(config: &crate::SiteConfig) -> String {
     let gate = format!("'{}' job gate", config.paths.bin.join("forebay").display());
     include_str!("burst_buffer.lua").replacen("@GATE@", &quoted(&gate), 1)

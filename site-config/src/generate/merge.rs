@@ -24,7 +24,6 @@ pub struct SlurmSettings {
 
 impl SlurmSettings {
     /// Reads the output of `scontrol show config`, or the text of `slurm.conf` with its includes expanded.
-    #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut settings = Self::default();
         for line in text.replace("\r\n", "\n").replace("\\\n", "").lines() {
@@ -52,19 +51,16 @@ impl SlurmSettings {
     }
 
     /// Returns every value of a key that may be repeated.
-    #[must_use]
     pub fn all(&self, key: &str) -> &[String] {
         self.values.get(&key.to_ascii_lowercase()).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the value in effect, or `None` if the key is not set.
-    #[must_use]
     pub fn get(&self, key: &str) -> Option<&str> {
         self.all(key).last().map(String::as_str)
     }
 
     /// Returns the controller's version, which only `scontrol show config` reports.
-    #[must_use]
     pub fn version(&self) -> Option<SlurmVersion> {
         SlurmVersion::find_in(self.get("SLURM_VERSION")?)
     }
@@ -82,7 +78,6 @@ pub enum SitePolicy {
 /// A key whose merged value differs from the site's.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {
-    /// The key.
     pub key: String,
     /// The merged value.
     pub value: String,
@@ -105,7 +100,6 @@ pub struct Merged {
 
 /// Merges [`super::slurm_conf`] with `site`. `runs(setting, hook)` returns whether a `Prolog` or `Epilog` value of the
 /// site runs Forebay's program `hook`, for example through a glob or a wrapper script.
-#[must_use]
 pub fn merge_slurm_conf(
     config: &SiteConfig,
     version: SlurmVersion,

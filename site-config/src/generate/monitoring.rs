@@ -45,7 +45,6 @@ const PANELS: [[&str; 4]; 17] = [
 ];
 
 /// Returns the names and contents of Prometheus's files.
-#[must_use]
 pub fn prometheus(config: &SiteConfig) -> Vec<(String, String)> {
     let in_url = |host: &IpAddr| if host.is_ipv6() { format!("[{host}]") } else { host.to_string() };
     let gateways: Vec<String> = config.gateways.hosts.iter().map(in_url).collect();
@@ -92,7 +91,6 @@ scrape_configs:
 }
 
 /// Returns a Grafana dashboard as JSON.
-#[must_use]
 pub fn grafana(config: &SiteConfig) -> String {
     let selector = format!("{{cluster={}}}", json!(config.cluster.name));
     let panel = |(at, [title, unit, legend, query]): (usize, [&str; 4])| {

@@ -18,7 +18,6 @@ fn fsid(config: &SiteConfig, share: &Share) -> String {
 }
 
 /// The file for `/etc/exports.d`.
-#[must_use]
 pub fn exports(config: &SiteConfig, shares: &[Share]) -> String {
     let mut text =
         "# forebay.exports, by `forebay-site gen exports`. The mount must have the option export.\n".to_owned();
@@ -35,7 +34,6 @@ pub fn exports(config: &SiteConfig, shares: &[Share]) -> String {
 }
 
 /// The file for `/etc/nfs.conf.d`.
-#[must_use]
 pub fn nfs_conf(config: &SiteConfig, shares: &[Share]) -> String {
     let has_version_3 = shares.iter().any(|share| share.protocols.contains(&Protocol::Nfs3));
     format!(
@@ -90,14 +88,12 @@ ExecStart=/usr/bin/unshare --uts /bin/sh -c 'echo forebay-{} >/proc/sys/kernel/h
 }
 
 /// The file for `/etc/sysctl.d`.
-#[must_use]
 pub fn nfs_sysctl() -> String {
     "# By `forebay-site install`. nfsd must grant no delegation, because other nodes cannot recall one.\nfs.leases-enable = 0\n"
         .to_owned()
 }
 
 /// The sections to include at the end of `smb.conf`.
-#[must_use]
 pub fn smb_conf(config: &SiteConfig, shares: &[Share]) -> String {
     let mut text = "# forebay.conf, by `forebay-site gen smb.conf`: include it at the end of smb.conf.\n".to_owned();
     let is_name = |client: &String| client.contains(char::is_alphabetic) && !client.contains(':');

@@ -13,16 +13,13 @@ const REMOUNT: &str = "forebay-remount.service";
 /// One file below `/etc/systemd/system`.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
 pub struct Unit {
-    /// Its name.
     pub name: String,
-    /// Its content.
     pub content: String,
     /// Which hosts it is for.
     pub hosts: &'static str,
 }
 
 /// Returns all units of a site. `site` is the path of `site.toml` on every host.
-#[must_use]
 pub fn systemd(config: &SiteConfig, site: &str) -> Vec<Unit> {
     let mut units = vec![forebayd(config), stagerd(config, site), mount(config)];
     units.extend(config.admin.is_on().then(|| admin(config, site)));
@@ -31,7 +28,6 @@ pub fn systemd(config: &SiteConfig, site: &str) -> Vec<Unit> {
 }
 
 /// Returns the units of a gateway. Its mount replaces that of [`systemd`], and a name with a slash is a drop-in.
-#[must_use]
 pub fn gateway_units(config: &SiteConfig, site: &str) -> Vec<Unit> {
     let mut units = Vec::from_iter(config.s3.address().map(|_| s3(config, site)));
     if config.share.is_empty() {
@@ -88,7 +84,6 @@ RestartSec=1
 }
 
 /// Returns the template unit that serves one block image over NBD.
-#[must_use]
 pub fn block_unit(config: &SiteConfig) -> Unit {
     let (bin, mount) = (config.paths.bin.display(), mount(config).name);
     let content = format!(

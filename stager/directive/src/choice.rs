@@ -15,7 +15,6 @@ macro_rules! choice {
             pub const WORDS: &'static [&'static str] = &[$($text),+];
 
             /// Looks up the value of a keyword.
-            #[must_use]
             pub fn from_word(word: &str) -> Option<Self> {
                 match word {
                     $($text => Some(Self::$variant),)+
@@ -24,7 +23,6 @@ macro_rules! choice {
             }
 
             /// Returns the value's keyword.
-            #[must_use]
             pub fn word(self) -> &'static str {
                 match self {
                     $(Self::$variant => $text,)+
@@ -80,13 +78,11 @@ impl Ready {
     pub const WORDS: &'static [&'static str] = &["100%", "none"];
 
     /// Looks up the value of a keyword or a percentage.
-    #[must_use]
     pub fn from_word(word: &str) -> Option<Self> {
         [Self::All, Self::Nothing].into_iter().chain((1..100).map(Self::Percent)).find(|ready| ready.word() == word)
     }
 
     /// Returns the value's keyword or percentage.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::All | Self::Percent(100..) => "100%",

@@ -39,7 +39,6 @@ pub enum Code {
 
 impl Code {
     /// The code as users see it.
-    #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Syntax => "E-DIR-SYNTAX",

@@ -219,14 +219,12 @@ pub const VERBS: &[Verb] = &[
 ];
 
 /// Looks up a verb by name.
-#[must_use]
 pub fn verb(name: &str) -> Option<&'static Verb> {
     VERBS.iter().find(|verb| verb.name == name)
 }
 
 impl Verb {
     /// Looks up one of the verb's keys by name.
-    #[must_use]
     pub fn key(&self, name: &str) -> Option<&'static Key> {
         self.keys.iter().find(|key| key.name == name)
     }
@@ -238,7 +236,6 @@ impl Verb {
 }
 
 /// The candidate with the fewest edits from `word`, if that is at most half of `word`'s characters (and one at least).
-#[must_use]
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word: Vec<char> = word.chars().take(MAX_NAME_BYTES).map(|c| c.to_ascii_lowercase()).collect();
     let allowed = (word.len() / 2).max(1);

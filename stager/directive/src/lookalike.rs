@@ -5,7 +5,6 @@ use crate::error::{Code, DirectiveError};
 /// A character that a reader would take for ASCII, or would not see.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lookalike {
-    /// The character.
     pub character: char,
     /// Its name in messages.
     pub name: &'static str,
@@ -64,7 +63,6 @@ pub const LOOKALIKES: &[Lookalike] = &[
 
 impl Lookalike {
     /// Looks up a character.
-    #[must_use]
     pub fn of(character: char) -> Option<&'static Self> {
         LOOKALIKES.iter().find(|known| known.character == character)
     }

@@ -48,7 +48,6 @@ pub const COMMENT_SEPARATOR: &str = " | ";
 
 /// Splits an admin comment into the text before Forebay's part, that part, and the text after it. A site's submit
 /// script may have added text on either side, with or without [`COMMENT_SEPARATOR`].
-#[must_use]
 pub fn split_comment(comment: &str) -> Option<(&str, &str, &str)> {
     let starts = || comment.match_indices(COMMENT_PREFIX).map(|(at, _)| at);
     let start = starts()

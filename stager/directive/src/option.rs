@@ -24,7 +24,6 @@ pub fn join_options(values: &[String]) -> Result<String, DirectiveError> {
 }
 
 /// Returns the option text that `sbatch` takes from a script's `#SBATCH --forebay=` lines; empty if there is none.
-#[must_use]
 pub fn option_in_script(script: &str) -> String {
     let mut values = Vec::new();
     for line in script.split('\n').take_while(|line| !is_command(line)) {

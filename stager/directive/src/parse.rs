@@ -29,7 +29,6 @@ impl Directives {
 
 /// Whether a job has any directive. Such a job is held at submission even if [`Directives::is_empty`], as with
 /// `opt gate=auto`.
-#[must_use]
 pub fn has_statements(script: &str, option: &str) -> bool {
     !Scanned::of(script, option).is_ok_and(|scanned| scanned.statements.is_empty())
 }

@@ -8,7 +8,6 @@ use forebay_types::glob::Glob;
 /// matches `/`, and `**/` matches zero or more directories. A pattern without `/` is matched against the last component
 /// alone, so `*.jpg` finds pictures in every directory. A pattern that ends in `/` matches everything below that
 /// directory. A pattern with a `[` that is not closed matches nothing.
-#[must_use]
 pub fn matches(pattern: &str, path: &str) -> bool {
     Glob::parse(pattern).is_some_and(|glob| glob.matches(path))
 }

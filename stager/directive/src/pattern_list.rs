@@ -11,7 +11,6 @@ const MAX_STEPS: usize = 4 * MAX_PATTERNS;
 
 /// Splits `text` at the commas outside `{}` and `[]`, and expands `{a,b}`. White space and typographic quotes around a
 /// pattern are dropped. A leading `./` anchors a pattern at the source.
-#[must_use]
 pub fn parse(text: &str) -> Vec<String> {
     let is_padding = |c: char| c.is_whitespace() || Lookalike::of(c).is_some_and(|known| known.kind == Kind::Quote);
     let mut pending: Vec<String> = split(text).into_iter().rev().map(str::to_owned).collect();

@@ -16,7 +16,6 @@ impl fmt::Display for Directives {
 
 impl Directives {
     /// Prints the statements as the text of `--forebay=`.
-    #[must_use]
     pub fn to_option_text(&self) -> String {
         self.statements().join("; ")
     }

@@ -31,7 +31,6 @@ pub(crate) struct Word {
 pub(crate) struct Statement {
     /// Line it is on; 0 in option text.
     pub line: u32,
-    /// Its words.
     pub words: Vec<Word>,
 }
 

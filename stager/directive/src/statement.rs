@@ -40,7 +40,6 @@ impl Scratch {
 
     /// Returns the directory of the scratch named `name` in the job's view. The view uses `in` and `.forebay` itself,
     /// so those names become upper case. That cannot collide, because scratch names differ in more than letter case.
-    #[must_use]
     pub fn directory(name: &str) -> String {
         if matches!(name, "in" | ".forebay") { name.to_ascii_uppercase() } else { name.to_owned() }
     }
@@ -67,7 +66,6 @@ pub struct Input {
 
 impl Input {
     /// Whether the file at `path` (relative to the source) belongs to the input.
-    #[must_use]
     pub fn selects(&self, path: &str) -> bool {
         let matches = |patterns: &[String]| patterns.iter().any(|pattern| pattern::matches(pattern, path));
         (self.include.is_empty() || matches(&self.include)) && !matches(&self.exclude)
@@ -79,7 +77,6 @@ impl Input {
 pub struct Output {
     /// What is copied.
     pub path: ScratchPath,
-    /// The destination.
     pub destination: Uri,
     /// The job endings after which it is copied.
     pub when: When,
@@ -122,7 +119,6 @@ pub struct Checkpoint {
 /// A workspace that a job uses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WorkspaceUse {
-    /// Its name.
     pub name: String,
     /// Its owner, if that is not the job's user. A group's name starts with `@`.
     pub owner: Option<String>,
@@ -155,7 +151,6 @@ pub struct Options {
 
 impl Directives {
     /// Whether the directives request nothing beyond the defaults.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

@@ -128,7 +128,6 @@ fn check_length(text: &str) -> Result<(), ValueError> {
 pub enum Place {
     /// Objects of an S3 bucket.
     S3 {
-        /// The bucket.
         bucket: String,
         /// Key, or prefix of keys where it ends in `/` or is empty.
         key: String,
@@ -140,14 +139,12 @@ pub enum Place {
     },
     /// Blobs of an Azure container.
     Azure {
-        /// The container.
         container: String,
         /// Name, or prefix of names where it ends in `/` or is empty.
         key: String,
     },
     /// Objects of a Google Cloud Storage bucket.
     Gcs {
-        /// The bucket.
         bucket: String,
         /// Key, or prefix of keys where it ends in `/` or is empty.
         key: String,
@@ -162,7 +159,6 @@ pub enum Place {
 }
 
 /// Splits `snapshot://NAME/path` into the name and the path. Returns `None` for any other scheme.
-#[must_use]
 pub fn split_snapshot(uri: &str) -> Option<(&str, &str)> {
     uri.strip_prefix(SNAPSHOT_SCHEME).map(|rest| rest.split_once('/').unwrap_or((rest, "")))
 }
@@ -262,19 +258,16 @@ impl Uri {
     }
 
     /// Whether it names a place in a snapshot.
-    #[must_use]
     pub fn is_snapshot(&self) -> bool {
         split_snapshot(&self.0).is_some()
     }
 
     /// The text as written.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
     /// The last component of the path, or the bucket where there is none; what `as=` defaults to.
-    #[must_use]
     pub fn last_component(&self) -> &str {
         let body = self.0.strip_suffix('/').unwrap_or(&self.0);
         body.rsplit('/').next().unwrap_or("")
@@ -337,13 +330,11 @@ impl ScratchPath {
     }
 
     /// Name of the scratch.
-    #[must_use]
     pub fn scratch(&self) -> &str {
         &self.scratch
     }
 
     /// The relative path as written; empty means the whole scratch.
-    #[must_use]
     pub fn path(&self) -> &str {
         &self.path
     }

@@ -66,7 +66,6 @@ pub fn parse_duration_s(text: &str) -> Result<u64, ValueError> {
 }
 
 /// Prints a duration in its largest exact unit.
-#[must_use]
 pub fn print_duration(seconds: u64) -> String {
     for (name, unit) in [("d", 86_400), ("h", 3_600), ("m", 60)] {
         if seconds != 0 && seconds.is_multiple_of(unit) {
@@ -90,7 +89,6 @@ pub fn check_name(name: &str) -> Result<(), ValueError> {
 }
 
 /// The part of an environment variable that a name becomes: upper case, with `-` and `.` as `_`.
-#[must_use]
 pub fn env_name(name: &str) -> String {
     name.chars().map(|c| if matches!(c, '-' | '.') { '_' } else { c.to_ascii_uppercase() }).collect()
 }

@@ -34,7 +34,6 @@ impl std::fmt::Display for Warning {
 }
 
 /// Returns the first [`MAX_WARNINGS`] near misses: ignored lines, then suspicious characters in values.
-#[must_use]
 pub fn warnings(script: &str, option: &str) -> Vec<Warning> {
     let mut found = ignored_lines(script);
     if let Ok(scanned) = Scanned::of(script, option) {

@@ -65,7 +65,6 @@ impl Record {
 }
 
 /// Returns the `FOREBAY_*` environment variables of a job.
-#[must_use]
 pub fn environment(record: &Record, policy: &Policy) -> BTreeMap<String, String> {
     let view = record.view_path(&policy.mount);
     let mut env = BTreeMap::new();
@@ -136,7 +135,6 @@ pub fn environment(record: &Record, policy: &Policy) -> BTreeMap<String, String>
 }
 
 /// Returns the JSON that `attach.json` should contain now.
-#[must_use]
 pub fn document(record: &Record, policy: &Policy) -> String {
     let document = AttachDocument {
         restart: record.attempt,

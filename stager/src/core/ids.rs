@@ -66,7 +66,6 @@ fn digest(parts: &[&[u8]]) -> [u8; 16] {
 
 /// Returns the id of the `index`-th task of a kind in one attempt of a job. A user's retry increments `round` to get a
 /// new id, because hosts remember how a task with the old id ended.
-#[must_use]
 pub fn task_id(key: &JobKey, attempt: u32, kind: TaskKind, index: u32, round: u32) -> TaskId {
     let kind: &[u8] = match kind {
         TaskKind::Export => b"export",
@@ -95,7 +94,6 @@ pub(crate) fn dataset_task_id(dataset: Uuid, created_ms: Millis, round: u32, ste
 ///
 /// The digest's prefix differs from that of release 0.1.0. That release's datasets are not frozen, so a job may have
 /// changed them, and a new job must not use them.
-#[must_use]
 pub fn dataset_id(uid: u32, uri: &str, include: &[String], exclude: &[String], pin: &str) -> Uuid {
     let join = |list: &[String]| list.iter().flat_map(|text| [text.as_bytes(), b"\0"]).flatten().copied().collect();
     let (include, exclude): (Vec<u8>, Vec<u8>) = (join(include), join(exclude));

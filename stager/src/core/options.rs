@@ -28,7 +28,6 @@ pub struct JobOptions {
 /// A workspace that a job uses.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct WorkspaceRecord {
-    /// Its name.
     pub name: String,
     /// Its owner, if that is not the job's user.
     pub owner: Option<String>,
@@ -40,7 +39,6 @@ pub struct WorkspaceRecord {
 
 impl WorkspaceRecord {
     /// Returns the workspaces that a job's directives name.
-    #[must_use]
     pub fn all_of(directives: &Directives) -> Vec<Self> {
         let one = |used: &forebay_directive::WorkspaceUse| Self {
             name: used.name.clone(),

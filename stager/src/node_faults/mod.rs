@@ -41,7 +41,6 @@ pub struct NodeFaults {
 
 impl NodeFaults {
     /// Creates the handler with a closed circuit breaker.
-    #[must_use]
     pub fn new(limits: forebay_site_config::Breaker, slurm: Arc<SlurmCommands>, fs: Arc<ForebayFs>) -> Self {
         let (breaker, listings) = (Mutex::new(Breaker::new(limits)), Semaphore::new(LISTINGS_AT_ONCE));
         Self { breaker, slurm, fs, started: Instant::now(), listings }

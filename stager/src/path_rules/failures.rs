@@ -44,7 +44,6 @@ impl Failures {
     }
 
     /// Adds what `uid` may see to the reply about one job, or about all. A job without directives has no other status.
-    #[must_use]
     pub fn add_to(&self, reply: StagerReply, uid: u32, job: Option<u32>) -> StagerReply {
         let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let is_meant = |it: &&JobStatus| (uid == 0 || uid == it.uid) && job.is_none_or(|job| job == it.job);

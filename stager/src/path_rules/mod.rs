@@ -66,7 +66,6 @@ impl PathRules {
     }
 
     /// Returns the failures, which stay up to date while the task runs.
-    #[must_use]
     pub fn failures(&self) -> Failures {
         self.failures.clone()
     }

@@ -41,7 +41,6 @@ fn entries(tail: &[u8]) -> Vec<(&str, u32)> {
 }
 
 /// Judges the last [`TAIL_BYTES`] of a file that begins with [`START`].
-#[must_use]
 pub fn end_of(tail: &[u8]) -> End {
     // The archive has no comment, so the record that ends it has 22 bytes.
     if !tail.last_chunk::<22>().is_some_and(|end| end.starts_with(b"PK\x05\x06")) {
@@ -61,7 +60,6 @@ pub fn end_of(tail: &[u8]) -> End {
 }
 
 /// Whether a pickle refers to a storage: it has the end of the tuple `(..., "NUMBER", device, length)` as a persistent id.
-#[must_use]
 pub fn needs(head: &[u8], storage: usize) -> bool {
     let number = storage.to_string();
     let key = [&b"X"[..], &(number.len() as u32).to_le_bytes(), number.as_bytes()].concat();

@@ -108,7 +108,6 @@ fn random() -> Result<u64, SlurmError> {
 impl SlurmCommands {
     /// Uses the commands at these paths, with `SLURM_CONF` set to `conf`. `scancel` and `sacct` must be in the same
     /// directory as `scontrol`.
-    #[must_use]
     pub fn new(squeue: PathBuf, scontrol: PathBuf, conf: PathBuf) -> Self {
         Self {
             squeue,

@@ -49,7 +49,6 @@ pub enum SlurmError {
     /// The program could not be run.
     #[error("{program} cannot be run: {reason}; set [slurm] squeue and scontrol in site.toml")]
     Program {
-        /// The program.
         program: String,
         /// The underlying error.
         reason: String,

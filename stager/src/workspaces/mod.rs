@@ -32,13 +32,10 @@ pub const WORKSPACES: &str = "/workspace";
 /// A workspace's record.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Workspace {
-    /// Its name.
     pub name: String,
     /// Its owner's name, or `@` and that of its group.
     pub owner: String,
-    /// Its owner.
     pub uid: u32,
-    /// Its group.
     pub gid: u32,
     /// Its limit.
     pub size_bytes: u64,
@@ -57,7 +54,6 @@ pub struct Workspace {
     /// Its delivery at the expiry.
     #[serde(default)]
     pub archive: Option<Archive>,
-    /// Its directory.
     #[serde(skip)]
     pub dir: InodeId,
     /// Whether it has been moved among the expired ones.
@@ -70,7 +66,6 @@ pub struct Workspace {
 pub struct Grant {
     /// The user's or the group's name.
     pub name: String,
-    /// Its id.
     pub id: u32,
     /// Whether it is a group.
     pub is_group: bool,
@@ -80,7 +75,6 @@ pub struct Grant {
 
 impl Workspace {
     /// Returns its path in the filesystem while it is in use.
-    #[must_use]
     pub fn path(&self) -> String {
         format!("{WORKSPACES}/{}/{}", self.owner, self.name)
     }

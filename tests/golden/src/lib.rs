@@ -36,7 +36,6 @@ pub struct Line {
 
 impl Line {
     /// The sample's bytes.
-    #[must_use]
     pub fn bytes(&self) -> Vec<u8> {
         let byte = |at| u8::from_str_radix(&self.hex[at..at + 2], 16).expect("hex digits");
         (0..self.hex.len()).step_by(2).map(byte).collect()
@@ -55,7 +54,6 @@ pub struct Golden {
 
 impl Golden {
     /// Reads the file beside the manifest of the crate whose test is running.
-    #[must_use]
     pub fn open() -> Self {
         let folder = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo or nextest runs this");
         let path = PathBuf::from(folder).join("golden.jsonl");
@@ -66,7 +64,6 @@ impl Golden {
     }
 
     /// The lines of the file, oldest first.
-    #[must_use]
     pub fn lines(&self) -> &[Line] {
         &self.lines
     }
@@ -153,7 +150,6 @@ fn to_hex(bytes: &[u8]) -> String {
 mod tests;
 
 /// Values of a type that together have every variant of every enum within it.
-#[must_use]
 pub fn samples<T: DeserializeOwned>() -> Vec<T> {
     Sampler::default().samples().into_iter().map(|(value, _)| value).collect()
 }

@@ -1,7 +1,6 @@
 //! A bucket in memory behind loopback HTTP. A test replaces its behaviour, to play stores that differ from Amazon's.
 //! It checks no signatures: the tests in `tests/tier.rs` do, against the real server.
 #![forbid(unsafe_code)]
-#![allow(missing_docs, clippy::must_use_candidate, reason = "a test double, whose names are those of HTTP and S3")]
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};

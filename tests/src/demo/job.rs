@@ -23,11 +23,8 @@ const RELEASED: Duration = Duration::from_secs(60);
 
 /// The environment in which the demo's jobs run.
 pub struct Stage<'a> {
-    /// The lab.
     pub lab: &'a Lab,
-    /// The site.
     pub site: &'a Site,
-    /// The cold tier.
     pub cold: &'a ColdTier,
     /// Where to print.
     pub screen: &'a Screen,

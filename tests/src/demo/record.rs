@@ -74,7 +74,6 @@ pub struct JobRecord {
 /// The counts that one node of a job reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
 pub struct NodeCheck {
-    /// The node.
     pub node: String,
     /// Files of the dataset.
     pub files: u64,

@@ -24,7 +24,6 @@ const FORGETS_PLACES: (u32, u32) = (6, 18);
 /// A failed step of a case.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// The case.
     pub case: &'static str,
     /// The step's source line.
     pub step: String,

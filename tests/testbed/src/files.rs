@@ -16,7 +16,6 @@ use crate::{TIMEOUT, Testbed};
 const ROOT: Cred = Cred::ROOT;
 
 /// Returns `len` bytes whose blocks are unique to `seed` (splitmix64 of Steele, Lea and Flood, 2014).
-#[must_use]
 pub fn pattern(len: usize, seed: u32) -> Bytes {
     let word = |i: usize| {
         let mut x = (u64::from(seed) << 32 | i as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -28,7 +27,6 @@ pub fn pattern(len: usize, seed: u32) -> Bytes {
 }
 
 /// Returns the contents of test file `number`.
-#[must_use]
 pub fn content(number: u32) -> Bytes {
     pattern([300_000, 20_000, 1_400_000, 70_000][number as usize % 4], number)
 }
@@ -69,7 +67,6 @@ pub struct Writer {
 
 impl Writer {
     /// Starts writing; `first` files already exist.
-    #[must_use]
     pub fn start(fs: &Filesystem, first: u32) -> Self {
         let (fs, stop) = (fs.clone(), Arc::new(AtomicBool::new(false)));
         let stopped = stop.clone();

@@ -25,7 +25,6 @@ pub enum Method {
 
 impl Method {
     /// Returns the method's name in HTTP.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Get => "GET",
@@ -37,7 +36,6 @@ impl Method {
     }
 
     /// Returns whether fields are sent in a JSON body. Otherwise they are in the query string.
-    #[must_use]
     pub fn has_body(self) -> bool {
         !matches!(self, Self::Get | Self::Delete)
     }
@@ -125,7 +123,6 @@ pub enum Scope {
 /// One method on one path.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
-    /// The method.
     pub method: Method,
     /// The path below [`PREFIX`], with `{name}` for each parameter.
     pub path: &'static str,
@@ -137,7 +134,6 @@ pub struct Route {
 
 impl Route {
     /// Returns the least role that may use the route.
-    #[must_use]
     pub fn role(&self) -> Role {
         const OF_CLUSTER_KEY: [&str; 7] =
             ["org ", "fsck", "fs tier attach", "fs tier update", "fs tier detach", "fs tier policy", "fs purge"];
@@ -152,7 +148,6 @@ impl Route {
     }
 
     /// Returns what the route is about.
-    #[must_use]
     pub fn scope(&self) -> Scope {
         match self.path.split('/').nth(1).unwrap_or_default() {
             "filesystems" | "clones" | "groups" | "credentials" | "organizations" | "events" => Scope::Organization,

@@ -27,7 +27,6 @@ pub enum Role {
 
 impl Role {
     /// Returns the role's name in flags and JSON.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::ReadOnly => "read-only",
@@ -53,7 +52,6 @@ impl std::str::FromStr for Role {
 pub struct Token {
     /// Its name, which events show.
     pub name: String,
-    /// Its role.
     pub role: Role,
     /// When it was created, in milliseconds since 1970.
     pub created_ms: u64,
@@ -69,7 +67,6 @@ pub struct Token {
 pub struct TokenOrganization {
     /// Its id. A later organization of the same name has another.
     pub id: u32,
-    /// Its name.
     pub name: String,
     /// Its cluster. A cluster that is created again gives out the same ids. Tokens of release 0.3.0 have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -190,7 +190,6 @@ impl Connection {
 }
 
 /// The client name that this program shows in session lists.
-#[must_use]
 pub fn client_name() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!("forebay@{}", host.trim())

@@ -243,7 +243,6 @@ fn exit_code(datasets: &[DatasetStatus], evicts: bool) -> Option<u8> {
 }
 
 /// The word for the state of a dataset.
-#[must_use]
 pub fn state(dataset: &DatasetStatus) -> String {
     serde_json::json!(dataset.state).as_str().unwrap_or_default().to_owned()
 }

@@ -5,7 +5,6 @@ use forebay_control::stager::Refusal;
 use forebay_wire::tier::TierError;
 
 /// Returns an error with the exit code of invalid usage.
-#[must_use]
 pub fn invalid(reason: String) -> anyhow::Error {
     ClientError::Tier(TierError::Invalid { reason }).into()
 }
@@ -32,14 +31,10 @@ pub enum UsageError {
     },
     /// The filesystem has no cold tier.
     #[error("filesystem '{fs}' has no cold tier: attach one with 'forebay fs tier attach'")]
-    NoTier {
-        /// The filesystem.
-        fs: String,
-    },
+    NoTier { fs: String },
     /// The filesystem has several tiers, and none was chosen.
     #[error("filesystem '{fs}' has several cold tiers: choose one with --tier, of {have}")]
     WhichTier {
-        /// The filesystem.
         fs: String,
         /// Its tiers.
         have: String,
@@ -47,7 +42,6 @@ pub enum UsageError {
     /// No tier of that name.
     #[error("filesystem '{fs}' has no tier '{tier}'; it has: {have}")]
     UnknownTier {
-        /// The filesystem.
         fs: String,
         /// The requested tier.
         tier: String,
@@ -57,7 +51,6 @@ pub enum UsageError {
     /// A tier cannot be detached yet.
     #[error("tier '{tier}' is in use and stays attached: {reason}")]
     TierInUse {
-        /// The tier.
         tier: String,
         /// What still uses the tier, and what to do.
         reason: String,
@@ -72,10 +65,7 @@ pub enum UsageError {
     },
     /// A host has no drive to add.
     #[error("host {host} has no new drive: give the path of one, as in 'forebay cluster drive add {host} /dev/sdb'")]
-    NoNewDrive {
-        /// The host.
-        host: String,
-    },
+    NoNewDrive { host: String },
     /// No filesystem of that name.
     #[error("there is no filesystem '{fs}'; there are: {have}")]
     UnknownFilesystem {
@@ -87,7 +77,6 @@ pub enum UsageError {
     /// No snapshot of that name.
     #[error("filesystem '{fs}' has no snapshot '{name}': see 'forebay fs snapshot list {fs}'")]
     UnknownSnapshot {
-        /// The filesystem.
         fs: String,
         /// The requested snapshot.
         name: String,
@@ -95,7 +84,6 @@ pub enum UsageError {
     /// A snapshot has that name.
     #[error("filesystem '{fs}' already has a snapshot '{name}': choose another name, or delete that snapshot")]
     SnapshotExists {
-        /// The filesystem.
         fs: String,
         /// The requested name.
         name: String,
@@ -103,7 +91,6 @@ pub enum UsageError {
     /// No snapshot schedule of that name.
     #[error("filesystem '{fs}' has no schedule '{name}': see 'forebay fs snapshot schedule list {fs}'")]
     UnknownSchedule {
-        /// The filesystem.
         fs: String,
         /// The requested schedule.
         name: String,
@@ -120,9 +107,7 @@ pub enum UsageError {
     /// The URL is not below any attached tier.
     #[error("{url} is not below a cold tier of '{fs}'; attached tiers: {have}")]
     OutsideTiers {
-        /// The URL.
         url: String,
-        /// The filesystem.
         fs: String,
         /// Roots of its tiers.
         have: String,
@@ -130,7 +115,6 @@ pub enum UsageError {
     /// The credentials file cannot be used.
     #[error("credentials file {file} {reason}")]
     Credentials {
-        /// The file.
         file: String,
         /// What is wrong, and how to fix it.
         reason: String,
@@ -140,23 +124,17 @@ pub enum UsageError {
     HostTaken {
         /// The host.
         name: String,
-        /// Its address.
         address: String,
-        /// Its cluster.
         cluster: String,
     },
     /// A quota can only be set on a directory below the root.
     #[error("{path} cannot have a quota: name a directory below the filesystem's root")]
-    NoQuotaOn {
-        /// The path.
-        path: String,
-    },
+    NoQuotaOn { path: String },
     /// The job has no directory in the filesystem.
     #[error("job {job} has no directory in filesystem '{fs}': it uses none of it, or has ended")]
     NoJob {
         /// The Slurm job id.
         job: u32,
-        /// The filesystem.
         fs: String,
     },
     /// A quota without any limit.
@@ -167,7 +145,6 @@ pub enum UsageError {
     NoQuota {
         /// The user, group or directory.
         owner: String,
-        /// The filesystem.
         fs: String,
     },
     /// The user or group does not exist on this machine.
@@ -183,7 +160,6 @@ pub enum UsageError {
         "filesystem '{fs}' has {used} of hot data, more than a capacity of {capacity}: remove or evict files first"
     )]
     CapacityBelowUse {
-        /// The filesystem.
         fs: String,
         /// The requested capacity.
         capacity: String,
@@ -192,22 +168,13 @@ pub enum UsageError {
     },
     /// A real entry would hide the snapshots.
     #[error("the root of filesystem '{fs}' has an entry called .snapshots, where mounts show snapshots: rename it")]
-    SnapshotDirectoryTaken {
-        /// The filesystem.
-        fs: String,
-    },
+    SnapshotDirectoryTaken { fs: String },
     /// A restore was not confirmed.
     #[error("filesystem '{fs}' was not restored: type its name on a terminal when asked, or pass --yes")]
-    RestoreNotConfirmed {
-        /// The filesystem.
-        fs: String,
-    },
+    RestoreNotConfirmed { fs: String },
     /// A recovery was not confirmed.
     #[error("cluster '{cluster}' is unchanged: to recover it as shown, type its name on a terminal, or give --yes")]
-    RecoveryNotConfirmed {
-        /// The cluster.
-        cluster: String,
-    },
+    RecoveryNotConfirmed { cluster: String },
     /// An upload is still needed.
     #[error(
         "the upload is not deleted, because {users} would lose data: recall all files there, delete the snapshots from \
@@ -220,8 +187,5 @@ pub enum UsageError {
     },
     /// A deletion was not confirmed.
     #[error("filesystem '{fs}' was not deleted: type its name on a terminal when asked, or pass --yes")]
-    NotConfirmed {
-        /// The filesystem.
-        fs: String,
-    },
+    NotConfirmed { fs: String },
 }

@@ -11,7 +11,6 @@ use super::snapshot::WaitExpired;
 use super::{Refused, UsageError};
 
 /// The exit code of an error.
-#[must_use]
 pub fn code(error: &anyhow::Error) -> u8 {
     error.chain().find_map(of_cause).unwrap_or(1)
 }
@@ -21,7 +20,6 @@ fn refusal_code<'a>(cause: &'a (dyn std::error::Error + 'static)) -> Option<&'a 
 }
 
 /// Whether an error says that an object of the given name does not exist.
-#[must_use]
 pub fn is_unknown_name(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         let of_cluster = match cause.downcast_ref::<ClientError>() {
@@ -46,7 +44,6 @@ pub fn is_unknown_name(error: &anyhow::Error) -> bool {
 }
 
 /// Whether an error says that the caller's credential does not allow the command.
-#[must_use]
 pub fn is_denied(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         matches!(cause.downcast_ref(), Some(ClientError::Cluster(ClusterError::Denied(_))))

@@ -76,7 +76,6 @@ pub struct Owner {
 
 impl Owner {
     /// Looks a filesystem up.
-    #[must_use]
     pub fn of(policy: &AccessPolicy, fs: FsId) -> Self {
         let Some(fs) = policy.filesystem(fs) else { return Self::default() };
         Self {

@@ -40,7 +40,6 @@ pub struct Collector {
 
 impl Collector {
     /// Creates a collector. Without `stager`, snapshots have no such part.
-    #[must_use]
     pub fn new(cluster: Cluster, stager: Option<StagerClient>) -> Self {
         Self { cluster, stager, details: None, pending: None, history: History::default() }
     }

@@ -24,13 +24,11 @@ pub(crate) fn replicas(report: &ClusterStatus, shard: ShardId) -> impl Iterator<
 
 /// A shard's leader and its replica. The last report of a host that is down does not count. If several hosts claim to
 /// lead, the highest term wins.
-#[must_use]
 pub fn leader(report: &ClusterStatus, shard: ShardId) -> Option<(HostId, &ReplicaStatus)> {
     replicas(report, shard).filter(|(_, replica)| replica.leads).max_by_key(|(_, leader)| leader.term)
 }
 
 /// How many shards each host leads.
-#[must_use]
 pub fn leads(report: &ClusterStatus) -> BTreeMap<HostId, usize> {
     let mut leads = BTreeMap::new();
     for (host, _) in report.map.shards.iter().filter_map(|shard| leader(report, shard.id)) {
@@ -94,7 +92,6 @@ pub(crate) fn copying_shards(report: &ClusterStatus) -> usize {
 
 /// How many more hosts can fail, whichever they are. That is not known of any while stripes await their repair, or a shard
 /// has not reported its own.
-#[must_use]
 pub fn tolerated_failures(report: &ClusterStatus) -> usize {
     let spare_voters = |(all, lacking): (usize, Vec<HostId>)| (all - lacking.len()).saturating_sub(all / 2 + 1);
     let of_shards = report.map.shards.iter().map(|shard| lacking_voters(report, shard.id).map(spare_voters));
@@ -141,7 +138,6 @@ pub(crate) fn racks(report: &ClusterStatus, racks: &Racks) -> Vec<Rack> {
 
 /// Returns what hosts report about themselves that keeps them from standing in for `stopping`. Without any, it is for any
 /// host.
-#[must_use]
 pub fn weaknesses(status: &Status, stopping: &BTreeSet<HostId>) -> Vec<String> {
     let (own, others): (Vec<&Host>, Vec<&Host>) =
         status.hosts.iter().filter(|host| host.up).partition(|host| stopping.contains(&HostId(host.id)));
@@ -171,7 +167,6 @@ pub fn weaknesses(status: &Status, stopping: &BTreeSet<HostId>) -> Vec<String> {
 }
 
 /// The hosts that count as up and have not answered. They may have failed a moment ago.
-#[must_use]
 pub fn silent_hosts(status: &Status) -> Vec<&str> {
     status.hosts.iter().filter(|host| host.up && host.error.is_some()).map(|host| host.name.as_str()).collect()
 }

@@ -84,7 +84,6 @@ pub struct ParkedOutput {
 
 impl Stager {
     /// Summarizes the stager's jobs.
-    #[must_use]
     pub fn of_jobs(version: String, mut jobs: Vec<JobStatus>) -> Self {
         jobs.retain(|job| !matches!(job.phase, JobPhase::Done | JobPhase::Closed));
         jobs.sort_by_key(|job| (rank(job.phase), job.job));

@@ -180,7 +180,6 @@ impl SizeClass {
 
 impl HedgePolicy {
     /// A policy under which no read is late before `patience` has passed.
-    #[must_use]
     pub fn with_patience(patience: Nanos) -> Self {
         Self { sizes: Default::default(), saved: MAX_HEDGE_BURST * READS_PER_HEDGE, patience }
     }

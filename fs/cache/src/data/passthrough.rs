@@ -34,7 +34,6 @@ const MAX_WATCHED: usize = 1 << 16;
 /// A file to copy now.
 #[derive(PartialEq, Eq, Debug)]
 pub struct CopyJob<C> {
-    /// The file's inode.
     pub ino: InodeId,
     /// Its size in bytes.
     pub size: u64,
@@ -80,7 +79,6 @@ pub struct PassthroughCache<C> {
 
 impl<C> PassthroughCache<C> {
     /// Creates an empty index with the given capacity.
-    #[must_use]
     pub fn new(capacity_bytes: u64) -> Self {
         Self {
             capacity_bytes,
@@ -218,7 +216,6 @@ impl<C> PassthroughCache<C> {
     }
 
     /// Occupancy and usage statistics.
-    #[must_use]
     pub fn usage(&self) -> PassthroughStatus {
         let Self { capacity_bytes, used_bytes, opens, .. } = *self;
         PassthroughStatus { capacity_bytes, used_bytes, files: self.kept.len() as u64, opens }

@@ -65,7 +65,6 @@ pub struct ReadAround {
 
 impl ReadAround {
     /// Creates a cache of at most `max_bytes`. A limit below one region disables prefetching.
-    #[must_use]
     pub fn new(max_bytes: u64) -> Self {
         Self {
             max_bytes,
@@ -81,7 +80,6 @@ impl ReadAround {
     }
 
     /// The cached data, which readers can search without this value's lock.
-    #[must_use]
     pub fn data(&self) -> Arc<ReadAroundData> {
         self.data.clone()
     }
@@ -165,7 +163,6 @@ impl ReadAround {
     }
 
     /// Whether a prefetch in flight may deliver the wanted range.
-    #[must_use]
     pub fn is_prefetching(&self, stripe: StripeId, wanted: &Range<u32>) -> bool {
         self.data.is_prefetching(stripe, wanted)
     }
@@ -225,20 +222,17 @@ impl ReadAround {
     }
 
     /// Bytes cached.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 }
 
 /// Extracts `range` from consecutive pieces, copying only if it spans several. `None` if it ends after them.
-#[must_use]
 pub fn part(pieces: &[Bytes], range: Range<usize>) -> Option<Bytes> {
     slices(pieces, range).map(join)
 }
 
 /// The slices of consecutive pieces that make up `range`; `None` if it ends after them.
-#[must_use]
 pub fn slices(pieces: &[Bytes], range: Range<usize>) -> Option<Vec<Bytes>> {
     let (mut start, mut found) = (0, Vec::new());
     for piece in pieces {
@@ -252,7 +246,6 @@ pub fn slices(pieces: &[Bytes], range: Range<usize>) -> Option<Vec<Bytes>> {
 }
 
 /// Concatenates the pieces, copying only if there are several.
-#[must_use]
 pub fn join(pieces: Vec<Bytes>) -> Bytes {
     match <[Bytes; 1]>::try_from(pieces) {
         Ok([one]) => one,

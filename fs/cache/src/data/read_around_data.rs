@@ -61,7 +61,6 @@ impl ReadAroundData {
     }
 
     /// Whether a prefetch in flight may deliver the wanted range. A prefetch ends only after its data is cached.
-    #[must_use]
     pub fn is_prefetching(&self, stripe: StripeId, wanted: &Range<u32>) -> bool {
         let tables = self.0.of(&stripe).lock();
         tables.prefetching.range((stripe, 0)..=(stripe, wanted.start)).any(|(_, end)| *end >= wanted.end)

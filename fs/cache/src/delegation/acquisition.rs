@@ -129,7 +129,6 @@ impl DelegationCache {
     /// The file that `op` unlinks from a delegated directory, if it is on another shard. Its record cannot be in the
     /// mirror. But if it has one link and is not open on this client, the entry can still be removed locally: see
     /// [`Self::note_lone`].
-    #[must_use]
     pub fn victim_elsewhere(&self, op: &MutateOp) -> Option<InodeId> {
         let MutateOp::Unlink { parent, name } = op else { return None };
         self.find(*parent, name).filter(|ino| ino.shard() != parent.shard())

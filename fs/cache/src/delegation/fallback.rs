@@ -52,7 +52,6 @@ impl DelegationCache {
 
     /// Files in the mirror that `op` would make stale: those it names, and those whose entry it removes, moves or
     /// replaces.
-    #[must_use]
     pub fn conflicting_files(&self, op: &MutateOp) -> Vec<InodeId> {
         let mut files = op.inodes();
         match op {
@@ -68,7 +67,6 @@ impl DelegationCache {
     }
 
     /// Delegated directories that a mutation names.
-    #[must_use]
     pub fn directories_of(&self, op: &MutateOp) -> Vec<InodeId> {
         let mut directories = op.inodes();
         directories.retain(|ino| self.has_directory(*ino));

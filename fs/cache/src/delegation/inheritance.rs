@@ -9,7 +9,6 @@ use super::{Batch, DelegationCache, ShardState};
 
 impl DelegationCache {
     /// The newest operation of a shard that is in no batch yet, with its log position.
-    #[must_use]
     pub fn newest(&self, shard: ShardId) -> Option<(u64, &LoggedOp, Named)> {
         let of = self.shards.get(&shard)?;
         let (place, logged) = of.log.last()?;
@@ -17,7 +16,6 @@ impl DelegationCache {
     }
 
     /// The log position of a shard's oldest unacknowledged operation, and the time given to [`Self::begin_replay`].
-    #[must_use]
     pub fn progress(&self, shard: ShardId) -> (Option<u64>, Option<i64>) {
         self.shards.get(&shard).map_or((None, None), |of| (of.first_unacknowledged(), of.replay_since_ms))
     }

@@ -189,25 +189,21 @@ impl DelegationCache {
     }
 
     /// The attributes of an inode in the mirror.
-    #[must_use]
     pub fn attr(&self, ino: InodeId) -> Option<Attr> {
         self.of(ino)?.attr(ino)
     }
 
     /// Looks up a name in a delegated directory.
-    #[must_use]
     pub fn find(&self, dir: InodeId, name: &[u8]) -> Option<InodeId> {
         self.of(dir)?.find(dir, name)
     }
 
     /// Whether a directory is delegated.
-    #[must_use]
     pub fn has_directory(&self, dir: InodeId) -> bool {
         self.of(dir).is_some_and(|mirror| mirror.has_directory(dir))
     }
 
     /// Whether a file is in the mirror.
-    #[must_use]
     pub fn has_file(&self, ino: InodeId) -> bool {
         self.of(ino).is_some_and(|mirror| mirror.knows(ino) && !mirror.has_directory(ino))
     }
@@ -218,7 +214,6 @@ impl DelegationCache {
     }
 
     /// Whether an inode was opened locally.
-    #[must_use]
     pub fn is_open(&self, ino: InodeId) -> bool {
         self.of(ino).is_some_and(|mirror| mirror.is_open(ino))
     }
@@ -289,7 +284,6 @@ impl DelegationCache {
     }
 
     /// Whether an inode was removed locally and the removal has not reached its shard.
-    #[must_use]
     pub fn is_gone(&self, ino: InodeId) -> bool {
         self.gone.get(&ino).is_some_and(|place| *place > self.sent())
     }
@@ -393,7 +387,6 @@ impl DelegationCache {
     }
 
     /// Whether a name refers to `target`, and only this client can change the entry or the inode for now.
-    #[must_use]
     pub fn owns(&self, dir: InodeId, name: &[u8], target: Option<InodeId>) -> bool {
         let Some(mirror) = self.of(dir) else { return false };
         mirror.has_directory(dir)
@@ -403,7 +396,6 @@ impl DelegationCache {
     }
 
     /// Whether an inode may have unsent local changes, even if no exclusive lease on it was ever received.
-    #[must_use]
     pub fn may_have_unsent(&self, ino: InodeId) -> bool {
         self.attr(ino).is_some() || self.ungranted.contains(&ino)
     }
@@ -426,7 +418,6 @@ impl DelegationCache {
     /// * Revoked inodes still in the mirror. Their operations are yet to be sent, and can be read locally until then.
     /// * Inodes created by the batch in flight, or by a batch whose reply did not carry their leases. Once the shard
     ///   has created them, this session holds leases that it has not received.
-    #[must_use]
     pub fn releasing(&self, shard: ShardId) -> Vec<InodeId> {
         let mut all: Vec<InodeId> =
             self.releasing.union(&self.ungranted).copied().filter(|ino| ino.shard() == shard).collect();
@@ -448,7 +439,6 @@ impl DelegationCache {
     }
 
     /// The inodes to release as files before a directory is released: its files, and itself if it is open.
-    #[must_use]
     pub fn released_with(&self, dir: InodeId) -> Vec<InodeId> {
         let Some(mirror) = self.of(dir) else { return Vec::new() };
         let mut all = mirror.files_of(dir).unwrap_or_default();
@@ -476,13 +466,11 @@ impl DelegationCache {
     }
 
     /// Memory used by all mirrors, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.shards.values().map(|shard| shard.mirror.bytes()).sum()
     }
 
     /// All inodes in a shard's mirror.
-    #[must_use]
     pub fn all_of(&self, shard: ShardId) -> Vec<InodeId> {
         let Some(of) = self.shards.get(&shard) else { return Vec::new() };
         let mut all = files_of(&of.mirror);
@@ -492,7 +480,6 @@ impl DelegationCache {
 
     /// Whether a registration's reply must be discarded because a batch's reply overtook it. The leader may have left
     /// inodes that [were being created](Self::being_created) out of `kept` only because it had not applied the batch yet.
-    #[must_use]
     pub fn has_overtaken(&self, was_being_made: &[InodeId], kept: &[InodeId]) -> bool {
         // One reply covers the whole batch, so checking one inode is enough.
         not_kept(was_being_made, kept).next().is_some_and(|ino| self.being_created(ino.shard()).all(|made| made != ino))
@@ -500,7 +487,6 @@ impl DelegationCache {
 
     /// Whether a shard's whole mirror is lost, given that its leader confirmed only `kept` of the `claimed` exclusive
     /// leases.
-    #[must_use]
     pub fn must_be_lost(&self, claimed: &[InodeId], kept: &[InodeId]) -> bool {
         // The shard may not know yet of inodes that are being created.
         let is_made =

@@ -116,7 +116,6 @@ impl DelegationCache {
 
     /// When to send the log: at once if it is long, otherwise after an idle period or at its maximum age. `None` if it
     /// is empty.
-    #[must_use]
     pub fn due(&self, now: Nanos) -> Option<Nanos> {
         let (oldest, awaited) = (self.oldest?, self.is_awaited(now));
         let is_long = |shard: &ShardState| {
@@ -128,20 +127,17 @@ impl DelegationCache {
     }
 
     /// The log position of the last operation.
-    #[must_use]
     pub fn logged(&self) -> u64 {
         self.logged
     }
 
     /// The log position up to which every operation has been applied by its shard or lost.
-    #[must_use]
     pub fn sent(&self) -> u64 {
         let first = self.shards.values().filter_map(ShardState::first_unacknowledged);
         first.min().map_or(self.logged, |first| first - 1)
     }
 
     /// The log position of the last unacknowledged operation on an inode, or 0 if there is none.
-    #[must_use]
     pub fn last_of(&self, ino: InodeId) -> u64 {
         let Some(shard) = self.shards.get(&ino.shard()) else { return 0 };
         let is_on = |logged: &LoggedOp| logged.ino == Some(ino) || logged.op.inodes().contains(&ino);
@@ -167,7 +163,6 @@ impl DelegationCache {
     }
 
     /// Number of unacknowledged operations.
-    #[must_use]
     pub fn pending(&self) -> u64 {
         let of =
             |shard: &ShardState| shard.log.len() + shard.batch_in_flight.as_ref().map_or(0, |batch| batch.ops.len());
@@ -175,7 +170,6 @@ impl DelegationCache {
     }
 
     /// File data committed or reserved by unacknowledged operations, in bytes.
-    #[must_use]
     pub fn unacked_bytes(&self) -> u64 {
         self.shards
             .values()
@@ -221,7 +215,6 @@ impl DelegationCache {
     }
 
     /// Whether a batch is neither answered nor lost. A lost batch must not be sent again.
-    #[must_use]
     pub fn is_in_flight(&self, shard: ShardId, number: u64) -> bool {
         let batch = self.shards.get(&shard).and_then(|of| of.batch_in_flight.as_ref());
         batch.is_some_and(|batch| batch.number == number)

@@ -99,7 +99,6 @@ impl DelegationCache {
     }
 
     /// Whether a file is in the mirror and none of its owners is known to be over quota.
-    #[must_use]
     pub fn may_grow(&self, ino: InodeId) -> bool {
         self.has_file(ino) && self.of(ino).is_some_and(|mirror| mirror.may_grow(ino))
     }
@@ -124,7 +123,6 @@ impl DelegationCache {
     }
 
     /// The owners under which writes to a file in the mirror are granted.
-    #[must_use]
     pub fn grant_owners(&self, ino: InodeId) -> Option<Owners> {
         self.of(ino)?.grant_owners(ino)
     }

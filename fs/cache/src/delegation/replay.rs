@@ -46,13 +46,11 @@ impl DelegationCache {
     }
 
     /// Whether a shard's log has outlived its delegations.
-    #[must_use]
     pub fn replays(&self, shard: ShardId) -> bool {
         self.shards.get(&shard).is_some_and(|of| of.replay_since_ms.is_some())
     }
 
     /// The batch in flight to a shard, if it must go out as a replay, with the time given to [`Self::begin_replay`].
-    #[must_use]
     pub fn batch_to_replay(&self, shard: ShardId) -> Option<(i64, Vec<ReplayedOp>)> {
         let of = self.shards.get(&shard)?;
         Some((of.replay_since_ms?, of.replayed_batch().collect()))
@@ -68,7 +66,6 @@ impl DelegationCache {
     }
 
     /// All operations that a shard has not acknowledged.
-    #[must_use]
     pub fn unacknowledged(&self, shard: ShardId) -> Vec<ReplayedOp> {
         let Some(of) = self.shards.get(&shard) else { return Vec::new() };
         of.replayed_batch().chain(of.log.iter().flat_map(|(place, logged)| of.replayed(*place, logged))).collect()

@@ -52,7 +52,6 @@ impl DelegationCache {
 
     /// Until when to delay a revocation, because the directory was just delegated and is in active use. Call again at
     /// that time.
-    #[must_use]
     pub fn time_slice_end(&self, dir: InodeId, now: Nanos) -> Option<Nanos> {
         let begun = *self.time_slices.begun.get(&dir)?;
         let rest = self.rest(dir, now)?.min(now.saturating_sub(begun));
@@ -60,7 +59,6 @@ impl DelegationCache {
     }
 
     /// Describes the entries still cached from a revoked directory, for the next delegation request.
-    #[must_use]
     pub fn known_names(&self, dir: InodeId) -> Option<CachedEntries> {
         self.shards.get(&dir.shard())?.mirror.known_names(dir)
     }
@@ -81,7 +79,6 @@ impl DelegationCache {
     }
 
     /// The directory whose delegation should be requested before a read, because this client shares it in time slices.
-    #[must_use]
     pub fn awaits_time_slice(&self, op: &ReadOp, now: Nanos) -> Option<InodeId> {
         let (ReadOp::Lookup { parent: dir, .. } | ReadOp::GetAttr { ino: dir }) = op else { return None };
         let taken = self.time_slices.taken.get(dir)?;

@@ -72,7 +72,6 @@ impl AttemptTracker {
     }
 
     /// Whether it is unknown which directories changed. `answered` says whether a reply arrived.
-    #[must_use]
     pub fn is_uncertain(&self, answered: bool) -> bool {
         self.moved || self.number.is_some() && !answered
     }
@@ -152,7 +151,6 @@ struct PendingChanges {
 
 impl LeaseCache {
     /// The number of the registration with a shard's leader, or 0 if there is none.
-    #[must_use]
     pub fn number(&self, shard: ShardId) -> u64 {
         self.shards.get(&shard).map_or(0, |registration| registration.number)
     }
@@ -163,7 +161,6 @@ impl LeaseCache {
     }
 
     /// The earliest expiry among the leases that are valid at `now`.
-    #[must_use]
     pub fn next_end(&self, now: Nanos) -> Option<Nanos> {
         self.shards.values().map(|registration| registration.valid_until).filter(|until| *until > now).min()
     }
@@ -179,7 +176,6 @@ impl LeaseCache {
     }
 
     /// Whether the leases from a shard are valid at `now`.
-    #[must_use]
     pub fn is_valid(&self, shard: ShardId, now: Nanos) -> bool {
         self.shards.get(&shard).is_some_and(|registration| now < registration.valid_until)
     }
@@ -355,7 +351,6 @@ impl LeaseCache {
     ///
     /// The reply shows whether anything changed, which is not the case for two links to one file, and whether another
     /// client's change has ended a directory's lease. It cannot order this client's own concurrent changes.
-    #[must_use]
     pub fn renamed(
         &self,
         from: (InodeId, &Bytes),
@@ -378,7 +373,6 @@ impl LeaseCache {
     }
 
     /// An inode's cached attributes, if they are valid.
-    #[must_use]
     pub fn attr(&self, ino: InodeId, now: Nanos) -> Option<&Attr> {
         match self.valid_lease(ino, now) {
             Some(cached_lease) => Some(&cached_lease.attr).filter(|attr| attr.version != UNKNOWN),
@@ -403,7 +397,6 @@ impl LeaseCache {
 
     /// Whether the delegation in a processed reply may be installed: it has not been revoked since, and this client has
     /// not changed the directory on the shard.
-    #[must_use]
     pub fn may_take_over(&self, dir: InodeId, answer: &MetaAnswer, now: Nanos) -> bool {
         let told = answer.grants.iter().find(|grant| grant.attr.ino == dir).map(|grant| grant.attr.version);
         let known = self.attr(dir, now).map(|attr| attr.version);
@@ -411,7 +404,6 @@ impl LeaseCache {
     }
 
     /// A cached directory entry, if it is valid.
-    #[must_use]
     pub fn name(&self, dir: InodeId, name: &[u8], now: Nanos) -> Option<Target> {
         match self.valid_lease(dir, now) {
             Some(_) => self.names.get(dir, name).or_else(|| self.listed_name(dir, name, now)),
@@ -424,7 +416,6 @@ impl LeaseCache {
     }
 
     /// Nanoseconds from `now` until a shard's leases expire.
-    #[must_use]
     pub fn valid_for(&self, shard: ShardId, now: Nanos) -> Nanos {
         self.shards.get(&shard).map_or(0, |registration| registration.valid_until.saturating_sub(now))
     }
@@ -559,7 +550,6 @@ impl LeaseCache {
     /// A shard's inodes with an exclusive lease, including expired ones and released ones that are still being
     /// [flushed](Self::begin_write_back). Each comes with its attribute version, or 0 if that is unknown. Range
     /// leases are included, with [`LeaseReclaim::RANGES`].
-    #[must_use]
     pub fn exclusive(&self, shard: ShardId) -> Vec<(InodeId, u64)> {
         let exclusive = self.cached_leases.iter().filter(|(_, cached_lease)| cached_lease.mode == LeaseMode::Exclusive);
         let exclusive = exclusive.map(|(ino, cached_lease)| (*ino, cached_lease.attr.version));
@@ -569,19 +559,16 @@ impl LeaseCache {
     }
 
     /// A shard's inodes with a shared lease, including expired ones.
-    #[must_use]
     pub fn shared(&self, shard: ShardId) -> Vec<InodeId> {
         self.of_shard(shard).filter(|ino| self.cached_leases[ino].mode == LeaseMode::Shared).collect()
     }
 
     /// Number of leased inodes.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.cached_leases.len()
     }
 
     /// Whether there are no leases.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.cached_leases.is_empty()
     }

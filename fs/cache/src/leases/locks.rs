@@ -37,7 +37,6 @@ impl HeldLocks {
     }
 
     /// An owner's locks within a range.
-    #[must_use]
     pub fn within(&self, ino: InodeId, span: &LockSpan) -> Vec<FileLock> {
         self.files.get(&ino).map(|file| file.held.within(span)).unwrap_or_default()
     }
@@ -68,20 +67,17 @@ impl HeldLocks {
     }
 
     /// Whether a process holds a lock of any file.
-    #[must_use]
     pub fn holds_any(&self, pid: u32) -> bool {
         self.files.values().any(|file| file.held.iter().any(|held| held.pid == pid))
     }
 
     /// Locks on files of a shard.
-    #[must_use]
     pub fn of_shard(&self, shard: ShardId) -> Vec<(InodeId, FileLock)> {
         let here = self.files.iter().filter(|(ino, _)| ino.shard() == shard);
         here.flat_map(|(ino, file)| file.held.iter().map(|lock| (*ino, *lock))).collect()
     }
 
     /// The locks on a file.
-    #[must_use]
     pub fn of_file(&self, ino: InodeId) -> Vec<FileLock> {
         self.files.get(&ino).iter().flat_map(|file| file.held.iter().copied()).collect()
     }
@@ -97,7 +93,6 @@ impl HeldLocks {
     }
 
     /// Builds the table from the results of [`Self::all`] and [`Self::lost_handles`].
-    #[must_use]
     pub fn from_parts(held: &[(InodeId, FileLock)], lost: &[(InodeId, u64)]) -> Self {
         let mut locks = Self { files: BTreeMap::new(), lost: lost.iter().copied().collect() };
         held.iter().for_each(|(ino, lock)| locks.hold(*ino, *lock));
@@ -105,13 +100,11 @@ impl HeldLocks {
     }
 
     /// Whether this node holds a lock on the file.
-    #[must_use]
     pub fn has_file(&self, ino: InodeId) -> bool {
         self.files.get(&ino).is_some_and(|file| !file.held.is_empty())
     }
 
     /// Whether closing a descriptor may release a lock: one taken through its handle, or an `fcntl` lock of its owner.
-    #[must_use]
     pub fn has_descriptor(&self, ino: InodeId, handle: u64, owner: u64) -> bool {
         let is_its = |held: &FileLock| held.handle == handle || (held.kind, held.owner) == (LockKind::Posix, owner);
         self.files.get(&ino).is_some_and(|file| file.held.iter().any(is_its))
@@ -128,13 +121,11 @@ impl HeldLocks {
     }
 
     /// Whether a lock on the file was lost through a handle that is still open, and none has been taken since.
-    #[must_use]
     pub fn has_only_lost(&self, ino: InodeId) -> bool {
         !self.has_file(ino) && self.lost.range((ino, 0)..=(ino, u64::MAX)).next().is_some()
     }
 
     /// Whether a lock taken through this handle was lost.
-    #[must_use]
     pub fn is_lost(&self, ino: InodeId, handle: u64) -> bool {
         self.lost.contains(&(ino, handle))
     }
@@ -150,7 +141,6 @@ pub struct LockNumbers {
 
 impl LockNumbers {
     /// Numbers that begin after `last`.
-    #[must_use]
     pub fn after(last: u64) -> Self {
         Self { last, open: BTreeSet::new() }
     }
@@ -168,7 +158,6 @@ impl LockNumbers {
     }
 
     /// All calls below this number have finished.
-    #[must_use]
     pub fn answered_below(&self) -> u64 {
         self.open.first().copied().unwrap_or(self.last + 1)
     }

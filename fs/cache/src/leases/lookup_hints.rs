@@ -23,7 +23,6 @@ impl LookupHints {
     }
 
     /// The inode that the last lookup of this name found.
-    #[must_use]
     pub fn of(&self, dir: InodeId, name: &[u8]) -> Option<InodeId> {
         self.0.iter().find(|known| known.0 == dir && known.1 == name)?.2
     }

@@ -76,7 +76,6 @@ pub struct Opens {
 
 impl Opens {
     /// Whether any of the current opens of a file was for writing.
-    #[must_use]
     pub fn is_written(&self, ino: InodeId) -> bool {
         self.inodes.get(&ino).is_some_and(|opened| opened.write)
     }
@@ -116,7 +115,6 @@ impl Opens {
     }
 
     /// Whether the next read-write open should be silent.
-    #[must_use]
     pub fn expects_no_change(&self) -> bool {
         self.unchanged_run >= UNCHANGED_RUN
     }
@@ -162,7 +160,6 @@ impl Opens {
     }
 
     /// Whether closes wait for [`Self::take_batch`].
-    #[must_use]
     pub fn has_batch(&self) -> bool {
         !self.batch.is_empty()
     }
@@ -208,13 +205,11 @@ impl Opens {
     }
 
     /// Whether an application has an inode open.
-    #[must_use]
     pub fn is_open(&self, ino: InodeId) -> bool {
         self.inodes.get(&ino).is_some_and(|opened| opened.count > 0)
     }
 
     /// Whether an inode's close is deferred.
-    #[must_use]
     pub fn is_close_deferred(&self, ino: InodeId) -> bool {
         self.inodes.get(&ino).is_some_and(|opened| opened.deferred_since.is_some())
     }
@@ -245,7 +240,6 @@ impl Opens {
     }
 
     /// Whether there are too many deferred closes.
-    #[must_use]
     pub fn is_over_limit(&self) -> bool {
         self.deferred.len() > MAX_DEFERRED_CLOSES
     }

@@ -25,19 +25,16 @@ fn is_plain(name: &[u8]) -> bool {
 
 impl PartitionMap {
     /// A directory's layout, if it is known to be split.
-    #[must_use]
     pub fn layout(&self, dir: InodeId) -> Option<Arc<Layout>> {
         self.layouts.get(&dir).cloned()
     }
 
     /// A directory's partitions, except the first.
-    #[must_use]
     pub fn others(&self, dir: InodeId) -> Vec<InodeId> {
         self.layouts.get(&dir).map_or_else(Vec::new, |layout| layout.parts[1..].to_vec())
     }
 
     /// The partition that holds a name.
-    #[must_use]
     pub fn place(&self, dir: InodeId, name: &[u8]) -> InodeId {
         match self.layouts.get(&dir).filter(|_| is_plain(name)) {
             Some(layout) => layout.parts[layout.part_of(name)],
@@ -46,13 +43,11 @@ impl PartitionMap {
     }
 
     /// The directory that a partition belongs to. Any other inode maps to itself.
-    #[must_use]
     pub fn home(&self, ino: InodeId) -> InodeId {
         self.homes.get(&ino).copied().unwrap_or(ino)
     }
 
     /// Whether the cached layout shows entries still moving between partitions. `dir` may be a partition.
-    #[must_use]
     pub fn is_being_split(&self, dir: InodeId) -> bool {
         self.layouts.get(&self.home(dir)).is_some_and(|layout| layout.until.is_some())
     }
@@ -77,7 +72,6 @@ impl PartitionMap {
 }
 
 /// Merges the attributes of a directory's partitions. The merged version grows with each partition's.
-#[must_use]
 pub fn merge_attrs(first: Attr, others: impl Iterator<Item = Attr>) -> Attr {
     others.fold(first, |all, part| Attr {
         size: all.size + part.size,

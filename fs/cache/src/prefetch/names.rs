@@ -70,7 +70,6 @@ impl Default for NamePrefetcher {
 
 impl NamePrefetcher {
     /// Creates a policy that starts after `trial_misses` lookups and requests at most `max_page` entries at a time.
-    #[must_use]
     pub fn new(trial_misses: u32, max_page: u32) -> Self {
         Self { trial_misses, max_page, scans: RecentMap::new(MAX_DIRECTORIES), unused: FxHashSet::default() }
     }
@@ -117,7 +116,6 @@ impl NamePrefetcher {
     }
 
     /// Whether a page of the directory is being fetched.
-    #[must_use]
     pub fn is_in_flight(&self, dir: InodeId) -> bool {
         self.scans.get(dir).is_some_and(|scan| scan.in_flight)
     }

@@ -122,7 +122,6 @@ impl Default for OpenPrefetcher {
 
 impl OpenPrefetcher {
     /// Creates a policy that continues a batch of at least `sequel_files` files after `sequel_hits` hits.
-    #[must_use]
     pub fn new(sequel_files: usize, sequel_hits: u32) -> Self {
         Self {
             found: RecentMap::new(MAX_FOUND),
@@ -177,19 +176,16 @@ impl OpenPrefetcher {
     }
 
     /// The directory in which a file was looked up recently.
-    #[must_use]
     pub fn directory_of(&self, file: InodeId) -> Option<InodeId> {
         self.found.get(file).map(|(dir, _)| *dir)
     }
 
     /// Whether files of this directory are being opened.
-    #[must_use]
     pub fn is_opening(&self, dir: InodeId) -> bool {
         self.shards.get(&dir.shard()).is_some_and(|shard| shard.requested == Some(dir))
     }
 
     /// Whether the request in flight to a shard continues a batch that is being used.
-    #[must_use]
     pub fn is_sequel(&self, shard: ShardId) -> bool {
         self.shards.get(&shard).is_some_and(|shard| shard.is_sequel)
     }

@@ -104,7 +104,6 @@ impl StrideDetector {
     }
 
     /// Whether a handle skips most of the bytes around its reads.
-    #[must_use]
     pub fn is_strided(&self, handle: u64) -> bool {
         self.streams
             .get(handle)

@@ -124,7 +124,6 @@ impl SubtreePrefetcher {
     }
 
     /// The roots of the subtrees that a depth-first walk visits from `dir` on, as far as they are on its shard.
-    #[must_use]
     pub fn upcoming(&self, dir: InodeId) -> Vec<InodeId> {
         let (mut all, mut at) = (vec![dir], dir);
         // Renames can leave a cycle among the positions.

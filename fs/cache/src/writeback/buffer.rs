@@ -19,25 +19,21 @@ pub struct WriteBuffer {
 
 impl WriteBuffer {
     /// Bytes held.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Approximate memory use, including the per-piece overhead of scattered writes.
-    #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         self.bytes + self.pieces.len() as u64 * PIECE_BYTES
     }
 
     /// Whether the buffer is empty.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.pieces.is_empty()
     }
 
     /// The offset just past the last byte, or 0 if the buffer is empty.
-    #[must_use]
     pub fn end(&self) -> u64 {
         self.pieces.last_key_value().map_or(0, |(at, piece)| at + piece.len() as u64)
     }
@@ -145,7 +141,6 @@ impl WriteBuffer {
     }
 
     /// Whether it holds every byte of `other`, with the same value.
-    #[must_use]
     pub fn holds(&self, other: &Self) -> bool {
         other.pieces().all(|(start, theirs)| {
             let part = self.part(ByteRange::new(start, theirs.len() as u64));

@@ -57,7 +57,6 @@ impl WritePatterns {
     }
 
     /// The ranges that a writer is expected to write, in order, starting with its current run.
-    #[must_use]
     pub fn ahead(&self, writer: u64) -> Vec<ByteRange> {
         let Some(&Pattern { run: Some(run), writes, record, stride, repeats }) = self.writers.get(&writer) else {
             return Vec::new();

@@ -19,7 +19,6 @@ pub struct Part {
 
 /// The parts worth rewriting in an extent map or a window of one. `extents` must be sorted. `stripe_bytes` is the data
 /// size of a stripe.
-#[must_use]
 pub fn plan(extents: &[Extent], stripe_bytes: u64) -> Vec<Part> {
     let mut parts = neighbours(extents, stripe_bytes);
     parts.retain(|part| part.expect.len() > 1 && part.range.len / (part.expect.len() as u64) < SMALL_BYTES);
@@ -27,7 +26,6 @@ pub fn plan(extents: &[Extent], stripe_bytes: u64) -> Vec<Part> {
 }
 
 /// Groups all hot extents into parts regardless of their size, for data that has to be moved.
-#[must_use]
 pub fn neighbours(extents: &[Extent], stripe_bytes: u64) -> Vec<Part> {
     let stripe_bytes = stripe_bytes.max(1);
     let mut parts: Vec<Part> = Vec::new();

@@ -27,7 +27,6 @@ pub struct Stragglers {
 
 impl Stragglers {
     /// How long to wait for the `missing` drives after reaching quorum.
-    #[must_use]
     pub fn timeout(&self, missing: &BTreeSet<DriveId>) -> Nanos {
         if missing.is_subset(&self.late) { REPEAT_TIMEOUT_NS } else { TIMEOUT_NS }
     }

@@ -20,7 +20,6 @@ pub struct Quotas<'a> {
 
 impl Filesystem {
     /// Returns a handle that sets quotas and reads usage.
-    #[must_use]
     pub fn quota(&self) -> Quotas<'_> {
         Quotas { fs: self }
     }

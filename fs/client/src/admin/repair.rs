@@ -20,7 +20,6 @@ pub struct ChunkRepairer {
 /// The chunks of a stripe to repair.
 #[derive(Clone, Debug)]
 pub struct RepairRequest {
-    /// The stripe.
     pub stripe: StripeId,
     /// The stripe's erasure code.
     pub geometry: Geometry,
@@ -43,7 +42,6 @@ pub struct RepairOutcome {
 
 impl ChunkRepairer {
     /// Creates a repairer that reads and writes as a client of the cluster.
-    #[must_use]
     pub fn new(cluster: &Cluster) -> Self {
         Self { stripes: Stripes::new(cluster.clone()).using_spare() }
     }

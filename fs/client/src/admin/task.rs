@@ -25,7 +25,6 @@ const DRAWS: usize = 64;
 /// A task as its mover sees it.
 #[derive(Clone, Debug)]
 pub struct TaskRun {
-    /// The task's id.
     pub task: TaskId,
     /// The task's progress.
     pub progress: Progress,

@@ -11,7 +11,6 @@ use crate::{ClientError, Cluster};
 impl Cluster {
     /// The highest level that the cluster is known to have. Opening and renewing a session update it, and a host
     /// keeps its own up to date. Otherwise use [`Self::current_level`].
-    #[must_use]
     pub fn level(&self) -> Level {
         Level(self.known_level().load(Ordering::Acquire))
     }

@@ -39,7 +39,6 @@ impl Cluster {
     }
 
     /// The last result of [`Self::access_policy`].
-    #[must_use]
     pub fn known_access_policy(&self) -> Arc<AccessPolicy> {
         lock(&self.access_cache().policy).clone()
     }

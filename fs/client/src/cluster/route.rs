@@ -11,7 +11,6 @@ use crate::Cluster;
 
 impl Cluster {
     /// The host to send a shard's requests to. `None` if the map has no such shard.
-    #[must_use]
     pub fn leader(&self, map: &ClusterMap, shard: ShardId) -> Option<HostEntry> {
         let known = self.leaders().get(&shard).copied();
         let replicas = || map.replicas(shard);

@@ -38,9 +38,7 @@ tokio::task_local! {
 /// An open file that has lost a lock.
 #[derive(Clone, Copy, Debug)]
 pub struct LostLock {
-    /// The file.
     pub ino: InodeId,
-    /// The handle.
     pub handle: u64,
     /// The process that took the lock, if that is known.
     pub taker: Option<u32>,
@@ -322,19 +320,16 @@ impl Filesystem {
     }
 
     /// Whether this node holds any lock, or has lost one through a file that is still open.
-    #[must_use]
     pub fn uses_locks(&self) -> bool {
         self.shards.locks.fences.is_in_use()
     }
 
     /// Whether a caller is among the holders of a lost lock.
-    #[must_use]
     pub fn is_fenced(&self, caller: &[u32]) -> bool {
         self.shards.locks.fences.state().is_fenced(caller)
     }
 
     /// The files whose mapped stores are refused until this handle is closed.
-    #[must_use]
     pub fn fenced_mappings(&self, ino: InodeId, handle: u64) -> Vec<InodeId> {
         self.shards.locks.fences.state().fenced.get(&(ino, handle)).map(|it| it.mapped.clone()).unwrap_or_default()
     }

@@ -21,7 +21,6 @@ impl Filesystem {
     }
 
     /// Bytes of memory that large files' cached extents take.
-    #[must_use]
     pub fn extent_cache_usage(&self) -> u64 {
         self.files.extent_budget.used_bytes() as u64
     }
@@ -71,7 +70,6 @@ impl Filesystem {
     }
 
     /// Bytes of read-around and prefetched data in memory.
-    #[must_use]
     pub fn read_around_usage(&self) -> u64 {
         self.fetcher.read_around_usage()
     }
@@ -91,7 +89,6 @@ impl Filesystem {
     }
 
     /// The read cache's occupancy and hit statistics, or `None` if it is disabled.
-    #[must_use]
     pub fn read_cache_use(&self) -> Option<ReadCacheStatus> {
         self.fetcher.read_cache.get().map(ReadCache::usage)
     }

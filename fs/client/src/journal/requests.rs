@@ -49,7 +49,6 @@ impl Request {
 
 impl Filesystem {
     /// Begins a request. No other request of the session may have its `id`.
-    #[must_use]
     pub fn begin_request(&self, id: u64) -> Request {
         let (recorder, (writes_through, kept)) = (self.shards.leases.recorder.clone(), Default::default());
         Request(Arc::new(Records { id, recorder, writes_through, kept }))

@@ -18,7 +18,6 @@ const FULL_STRIPES: u32 = 3;
 /// One file of [`MoverOps::exchange_all`].
 #[derive(Clone, Debug)]
 pub struct SmallFile {
-    /// The file.
     pub ino: InodeId,
     /// The extents that the file must still have for the range of `data`.
     pub expect: Vec<Extent>,

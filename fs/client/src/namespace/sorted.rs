@@ -10,9 +10,7 @@ use crate::filesystem::Filesystem;
 /// A name, and what its directory's shard knows of its inode.
 #[derive(Clone, Debug)]
 pub struct NamedInode {
-    /// The name.
     pub name: Bytes,
-    /// The inode.
     pub ino: InodeId,
     /// Its file type.
     pub kind: FileKind,

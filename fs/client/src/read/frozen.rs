@@ -33,7 +33,6 @@ pub struct FrozenPage {
 
 impl FrozenReader {
     /// A reader that uses the session and the caches of `fs`.
-    #[must_use]
     pub fn new(fs: Filesystem) -> Self {
         Self { fs }
     }

@@ -30,7 +30,6 @@ pub(crate) async fn fetch(cluster: &Cluster, fs: &str) -> Result<Option<Arc<Moun
 
 impl Filesystem {
     /// The export rule of this client's credential, which follows changes within 10 s. `None` with the cluster key.
-    #[must_use]
     pub fn export_rule(&self) -> Option<watch::Receiver<ExportStatus>> {
         self.export.as_ref().map(watch::Sender::subscribe)
     }

@@ -205,13 +205,11 @@ impl Filesystem {
     }
 
     /// Whether pages from [`Self::merge_pages`] are still queued.
-    #[must_use]
     pub fn is_merging(&self, ino: InodeId) -> bool {
         self.files.find(ino).is_some_and(|file| !file.lock().merges.is_empty())
     }
 
     /// The files that [are merging](Self::is_merging).
-    #[must_use]
     pub fn merging_files(&self) -> Vec<InodeId> {
         self.files.merging.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
     }

@@ -50,7 +50,6 @@ pub(crate) struct WholeFile<'a> {
 impl Filesystem {
     /// Whether this client holds a range lease on these bytes, so that no other node reads or changes them without
     /// revoking it.
-    #[must_use]
     pub fn holds_range(&self, ino: InodeId, range: ByteRange) -> bool {
         let leases = &self.shards.leases;
         leases.lock().holds_range(ino, range, leases.now())

@@ -76,7 +76,6 @@ impl S3Records {
 
 impl Cluster {
     /// The number of S3 keys that a recovery has suspended.
-    #[must_use]
     pub fn suspended_s3_keys(&self) -> u64 {
         self.access.s3.keys.values().filter(|key| key.is_suspended()).count() as u64
     }

@@ -15,7 +15,6 @@ use crate::rebuild::members;
 /// The host or drive with the most data, and how much of that could not be rebuilt elsewhere.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RebuildShortfall {
-    /// The host.
     pub host: HostId,
     /// Its drive, if stripes span all hosts. Only the drives of the same host can then take over.
     pub drive: Option<DriveId>,
@@ -27,7 +26,6 @@ pub struct RebuildShortfall {
 
 /// Returns what could not be rebuilt if the host with the most data were lost, or `None` if everything fits. If stripes
 /// span all hosts, no host can be rebuilt however much space is free, and it checks the fullest drive that has a neighbour.
-#[must_use]
 pub fn no_room(status: &ClusterStatus) -> Option<RebuildShortfall> {
     DriveClass::ALL.into_iter().find_map(|class| shortfall(status, class))
 }

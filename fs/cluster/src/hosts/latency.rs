@@ -95,13 +95,11 @@ impl LatencyStats {
     }
 
     /// Returns the recent flush latency in microseconds, or 0 if there was no recent flush.
-    #[must_use]
     pub fn flush_us(&self, second: u64) -> u32 {
         self.flushes.median(second).unwrap_or(0)
     }
 
     /// Returns each host's reply latency in microseconds, or [`NO_ANSWER_US`] if the host is unreachable.
-    #[must_use]
     pub fn answers_us(&self, second: u64) -> Vec<(HostId, u32)> {
         self.answers.iter().filter_map(|(host, answers)| Some((*host, answers.told(second)?))).collect()
     }

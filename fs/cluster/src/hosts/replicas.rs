@@ -47,7 +47,6 @@ impl Move {
 }
 
 /// Whether every shard has all its replicas on live hosts, and all of them are voters of its Raft group.
-#[must_use]
 pub fn metadata_is_fully_replicated(status: &ClusterStatus) -> bool {
     let map = &status.map;
     let count = replica_count(map.geometry);
@@ -64,7 +63,6 @@ pub fn metadata_is_fully_replicated(status: &ClusterStatus) -> bool {
 
 /// Returns how many more live, non-draining hosts are needed to place all replicas of a shard. While this is above 0,
 /// replicas stay where they are, even on hosts that should have none.
-#[must_use]
 pub fn missing_hosts(map: &ClusterMap) -> usize {
     replica_count(map.geometry).saturating_sub(map.hosts.iter().filter(|host| takes(map, host.id)).count())
 }

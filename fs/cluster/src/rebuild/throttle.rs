@@ -36,7 +36,6 @@ pub struct Throttle {
 
 impl Throttle {
     /// Creates a limiter with a budget in bytes per second.
-    #[must_use]
     pub fn new(budget_per_sec: u64) -> Self {
         let budget_per_sec = budget_per_sec.max(1);
         Self {
@@ -58,7 +57,6 @@ impl Throttle {
     }
 
     /// The current rate in bytes per second.
-    #[must_use]
     pub fn rate_per_sec(&self) -> u64 {
         self.rate_per_sec
     }

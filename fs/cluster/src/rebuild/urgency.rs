@@ -7,7 +7,6 @@ use forebay_wire::map::{ClusterMap, PlacementGroup};
 /// A placement group with moving slots, and its remaining redundancy.
 #[derive(Clone, Copy, Debug)]
 pub struct GroupUrgency<'a> {
-    /// The placement group.
     pub group: &'a PlacementGroup,
     /// How many more of its available drives can fail before stripes are lost. Negative if some stripes are currently
     /// unreadable.
@@ -29,7 +28,6 @@ pub enum Work<'a> {
 
 /// Returns all possible rebuild work, most urgent first. Each host orders equally urgent groups differently, so that the
 /// hosts do not all write to one drive.
-#[must_use]
 pub fn work_by_urgency(map: &ClusterMap, host: HostId) -> Vec<Work<'_>> {
     let parity = map.groups.iter().map(|group| group.geometry.parity).max().unwrap_or(0);
     let mut groups = groups_by_urgency(map);
@@ -49,7 +47,6 @@ pub fn work_by_urgency(map: &ClusterMap, host: HostId) -> Vec<Work<'_>> {
 }
 
 /// Returns the placement groups with moving slots, least redundant first.
-#[must_use]
 pub fn groups_by_urgency(map: &ClusterMap) -> Vec<GroupUrgency<'_>> {
     let urgency = |group| GroupUrgency { group, spare: spare(map, group, 0) };
     let mut needs: Vec<GroupUrgency<'_>> =
@@ -60,7 +57,6 @@ pub fn groups_by_urgency(map: &ClusterMap) -> Vec<GroupUrgency<'_>> {
 
 /// Returns how many more chunks a stripe of `group` can lose, given the drives that are up. `missing` is a bitmask of
 /// the chunks that the stripe lacks. Negative if the stripe is currently unreadable.
-#[must_use]
 pub fn spare(map: &ClusterMap, group: &PlacementGroup, missing: u64) -> i32 {
     let there = |index: u8| match group.moving(index) {
         // A previous holder that is being drained still has the chunks.

@@ -44,7 +44,6 @@ impl fmt::Display for JobId {
 
 impl JobId {
     /// Returns the name under which `squeue` shows a job.
-    #[must_use]
     pub fn of(status: &JobStatus) -> Self {
         match (status.array_job, status.array_task) {
             (Some(job), task @ Some(_)) => Self { job, task },

@@ -15,19 +15,16 @@ macro_rules! opcodes {
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
             /// Converts from the wire value.
-            #[must_use]
             pub fn from_raw(raw: u32) -> Self {
                 match raw { $($number => Self::$name,)* other => Self::Unknown(other) }
             }
 
             /// Returns the wire value.
-            #[must_use]
             pub fn raw(self) -> u32 {
                 match self { $(Self::$name => $number,)* Self::Unknown(raw) => raw }
             }
 
             /// Returns the name, for logging.
-            #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)* Self::Unknown(_) => "Unknown" }
             }

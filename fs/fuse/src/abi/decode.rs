@@ -25,7 +25,6 @@ pub enum DecodeError {
     Length {
         /// The request's id.
         unique: u64,
-        /// Its opcode.
         opcode: Opcode,
         /// Length in its header.
         said: u32,
@@ -37,9 +36,7 @@ pub enum DecodeError {
     Short {
         /// The request's id.
         unique: u64,
-        /// Its opcode.
         opcode: Opcode,
-        /// The field.
         field: &'static str,
     },
     /// A field has an invalid value.
@@ -47,18 +44,14 @@ pub enum DecodeError {
     Value {
         /// The request's id.
         unique: u64,
-        /// Its opcode.
         opcode: Opcode,
-        /// The field.
         field: &'static str,
-        /// Its value.
         value: u64,
     },
 }
 
 impl DecodeError {
     /// The request's id, if it could be read, so that an error reply can be sent.
-    #[must_use]
     pub fn unique(&self) -> Option<u64> {
         match self {
             Self::NoHeader { .. } => None,

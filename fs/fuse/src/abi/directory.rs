@@ -22,7 +22,6 @@ pub struct Listing {
 
 impl Listing {
     /// Creates a listing of at most `size` bytes, the limit in the READDIR request.
-    #[must_use]
     pub fn new(size: u32) -> Self {
         let room = size as usize;
         Self { out: Vec::with_capacity(room.min(FIRST_BYTES)), room }
@@ -52,7 +51,6 @@ impl Listing {
     }
 
     /// Returns the listing as a reply.
-    #[must_use]
     pub fn done(self) -> Reply {
         Reply::Data(Bytes::from(self.out))
     }

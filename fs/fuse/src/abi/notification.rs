@@ -22,7 +22,6 @@ pub enum Notification {
     InvalEntry {
         /// The directory.
         parent: NodeId,
-        /// The name.
         name: Bytes,
         /// Revalidate the dentry on its next use instead of dropping it, so that a directory stays in place for
         /// processes inside it. Needs version 7.38.
@@ -35,7 +34,6 @@ pub enum Notification {
         parent: NodeId,
         /// The inode it referred to.
         child: NodeId,
-        /// The name.
         name: Bytes,
     },
     /// Stores a range of a file in the page cache.
@@ -44,7 +42,6 @@ pub enum Notification {
         node: NodeId,
         /// First byte.
         offset: u64,
-        /// The data.
         data: Bytes,
     },
     /// Has the kernel send all requests again that were read and not answered. Needs `HAS_RESEND`.
@@ -58,7 +55,6 @@ pub enum Notification {
 
 impl Notification {
     /// Encodes the notification for the kernel.
-    #[must_use]
     pub fn encode(self) -> Encoded {
         let mut head = Vec::with_capacity(64);
         head.u32(0).u32(self.code()).u64(0);

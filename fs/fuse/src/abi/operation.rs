@@ -59,14 +59,12 @@ pub struct Header {
     pub unique: u64,
     /// The inode that the request applies to; 0 for some operations.
     pub node: NodeId,
-    /// The caller.
     pub caller: Caller,
 }
 
 /// A request.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Request {
-    /// Its header.
     pub header: Header,
     /// The operation and its arguments.
     pub operation: Operation,
@@ -77,9 +75,7 @@ pub struct Request {
 pub struct SetAttr {
     /// Permission bits, possibly with the file type bits.
     pub mode: Option<u32>,
-    /// Owner.
     pub uid: Option<u32>,
-    /// Group.
     pub gid: Option<u32>,
     /// Size in bytes.
     pub size: Option<u64>,
@@ -129,7 +125,6 @@ pub struct LockRange {
 pub struct LockRequest {
     /// The open file that the call was made on.
     pub handle: Handle,
-    /// The lock's owner.
     pub owner: LockOwner,
     /// `fcntl` or `flock`.
     pub kind: LockKind,
@@ -202,7 +197,6 @@ pub struct IoctlRequest {
     pub flags: u32,
     /// The command number.
     pub command: u32,
-    /// Its argument.
     pub argument: u64,
     /// The data that the argument points to, with the length encoded in the command number.
     pub input: Bytes,
@@ -225,7 +219,6 @@ pub struct InitRequest {
 
 /// An operation and its arguments. Unless stated otherwise, it applies to the header's `node`.
 #[derive(Clone, PartialEq, Debug)]
-#[allow(missing_docs, reason = "fields are those of the system call of the same name, in its units")]
 pub enum Operation {
     /// Looks up a name in a directory.
     Lookup { name: Bytes },
@@ -321,14 +314,12 @@ pub enum Operation {
 
 impl Operation {
     /// Whether it waits for another process's lock rather than for a server, and so has no deadline.
-    #[must_use]
     pub fn waits_for_a_lock(&self) -> bool {
         // The kernel can set `wait` on an unlock too.
         matches!(self, Self::SetLock { lock: LockRequest { mode: Some(_), .. }, wait: true })
     }
 
     /// Whether it stores a program's data or makes a name, so that the program's files lack something if it fails.
-    #[must_use]
     pub fn stores(&self) -> bool {
         match self {
             Self::CopyFileRange { .. }
@@ -349,7 +340,6 @@ impl Operation {
     }
 
     /// Whether it reads data, names or attributes, so that a program which ignores its failure computes from too little.
-    #[must_use]
     pub fn reads(&self) -> bool {
         matches!(
             self,
@@ -368,7 +358,6 @@ impl Operation {
     }
 
     /// Whether it may move a lot of data and so take a long time.
-    #[must_use]
     pub fn moves_data(&self) -> bool {
         match self {
             Self::Read(_)

@@ -20,9 +20,7 @@ pub struct Attr {
     pub mode: u32,
     /// Hard links.
     pub nlink: u32,
-    /// Owner.
     pub uid: u32,
-    /// Group.
     pub gid: u32,
     /// Device number, as the kernel packs it into 32 bits.
     pub rdev: u32,
@@ -59,7 +57,6 @@ pub struct Entry {
 
 impl Entry {
     /// A negative entry that the kernel may cache for `life`.
-    #[must_use]
     pub fn missing(life: Duration) -> Self {
         Self {
             node: NodeId(0),
@@ -87,7 +84,6 @@ pub struct Opened {
 pub struct StatFs {
     /// Total blocks.
     pub blocks: u64,
-    /// Free blocks.
     pub blocks_free: u64,
     /// Free blocks available to unprivileged users.
     pub blocks_available: u64,
@@ -204,7 +200,6 @@ pub struct Encoded {
 
 impl Encoded {
     /// Total length in bytes.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.head.len() + self.data.iter().map(Bytes::len).sum::<usize>()
     }
@@ -217,14 +212,12 @@ impl Encoded {
     }
 
     /// Always false, because there is a header.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
 /// Encodes the reply to request `unique`.
-#[must_use]
 pub fn encode(unique: u64, answer: Result<Reply, Errno>) -> Encoded {
     let mut head = Vec::with_capacity(REPLY_HEADER_BYTES + 144);
     // Placeholder for the length.

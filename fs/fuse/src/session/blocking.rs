@@ -50,7 +50,6 @@ impl Blocking {
     }
 
     /// Whether the call is currently blocked in the kernel.
-    #[must_use]
     pub fn is_held(&self) -> bool {
         self.thread.get().is_some_and(|thread| caller::is_held(*thread))
     }

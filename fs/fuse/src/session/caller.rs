@@ -87,14 +87,12 @@ pub(super) fn urgency(pid: u32) -> Urgency {
 }
 
 /// Whether a thread is exiting, so that no signal reaches it and no application sees its reply.
-#[must_use]
 pub fn is_ending(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     flags(&stat).is_some_and(|flags| flags & EXITING != 0)
 }
 
 /// Whether every thread of a killed process is exiting. With `or_is_stuck`, one in an uninterruptible wait counts too.
-#[must_use]
 pub fn has_stopped(pid: u32, or_is_stuck: bool) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok()).all(|stat| {
@@ -103,7 +101,6 @@ pub fn has_stopped(pid: u32, or_is_stuck: bool) -> bool {
 }
 
 /// Whether a thread is closing its files because its process was killed, or exits with an error.
-#[must_use]
 pub fn is_failing(pid: u32) -> bool {
     const EXIT_CODE: usize = 52;
     let read = |name| std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/{name}")).unwrap_or_default();

@@ -59,7 +59,6 @@ pub enum SessionError {
     Io {
         /// The step that failed.
         what: &'static str,
-        /// The OS error.
         source: io::Error,
     },
     /// The kernel's first request could not be decoded.

@@ -60,7 +60,6 @@ impl Notifier {
     }
 
     /// Whether [`Self::expire_names`] only marks dentries for revalidation, rather than dropping them.
-    #[must_use]
     pub fn expires_names(&self) -> bool {
         self.kernel.expires_names
     }

@@ -164,7 +164,6 @@ impl Control {
     }
 
     /// The opcode and the calling thread of each request that [`Self::until_drained`] waits for.
-    #[must_use]
     pub fn unfinished(&self) -> Vec<(Opcode, u32)> {
         self.requests.unfinished()
     }
@@ -178,7 +177,6 @@ impl Control {
     }
 
     /// The parked requests, oldest first.
-    #[must_use]
     pub fn lock_waits(&self) -> Vec<LockWait> {
         self.requests.parked()
     }

@@ -150,7 +150,6 @@ pub struct Context {
 
 impl Context {
     /// The calling thread and its ids.
-    #[must_use]
     pub fn caller(&self) -> Caller {
         self.pending.acts_as.get().copied().unwrap_or(self.pending.header.caller)
     }
@@ -161,37 +160,31 @@ impl Context {
     }
 
     /// The request's opcode.
-    #[must_use]
     pub fn opcode(&self) -> Opcode {
         self.pending.header.opcode
     }
 
     /// The inode that the request applies to.
-    #[must_use]
     pub fn node(&self) -> NodeId {
         self.pending.header.node
     }
 
     /// How long the request has taken so far. A wait for another process's lock does not count.
-    #[must_use]
     pub fn service_time(&self) -> Duration {
         if self.pending.waits_for_lock { Duration::ZERO } else { self.pending.since.elapsed() }
     }
 
     /// Whether the request's handler has had to wait for anything.
-    #[must_use]
     pub fn has_waited(&self) -> bool {
         self.pending.has_waited.load(Ordering::Relaxed)
     }
 
     /// The request's id, which no other request of the mount has. It is never 0, and a resent request keeps it.
-    #[must_use]
     pub fn unique(&self) -> u64 {
         self.pending.header.unique & !RESENT
     }
 
     /// Whether an earlier process has read this request and not answered it.
-    #[must_use]
     pub fn is_resent(&self) -> bool {
         self.pending.header.unique & RESENT != 0
     }

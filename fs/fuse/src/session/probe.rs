@@ -44,13 +44,11 @@ pub struct Probed {
 
 impl Probe {
     /// Creates a probe for the mount with this device number, `major:minor`.
-    #[must_use]
     pub fn new(mountpoint: PathBuf, device: String) -> Arc<Self> {
         Arc::new(Self { mountpoint, device, asking: Mutex::default(), visiting: Mutex::default() })
     }
 
     /// The mount's device number, `major:minor`.
-    #[must_use]
     pub fn device(&self) -> &str {
         &self.device
     }
@@ -60,7 +58,6 @@ impl Probe {
     }
 
     /// Whether this caller's OPEN or OPENDIR is that of a visit.
-    #[must_use]
     pub fn is_visitor(&self, caller: Caller) -> bool {
         caller.uid == 0 && self.visiting().contains(&caller.pid)
     }
@@ -96,7 +93,6 @@ impl Probe {
     }
 
     /// If [`Probed::ask`] caused this caller's request, returns the size that the kernel had.
-    #[must_use]
     pub fn found_by(&self, caller: Caller) -> Option<u64> {
         self.asking().get(&caller.pid).copied()
     }
@@ -143,7 +139,6 @@ impl Probed {
 
     /// Forces a GETATTR; `found` is the size that the kernel had. The kernel applies a new size before it waits for
     /// pages.
-    #[must_use]
     pub fn ask(&self, found: u64) -> Blocking {
         let (probe, file) = (self.probe.clone(), self.file.clone());
         Blocking::start(None, move || {

@@ -40,7 +40,6 @@ impl Backings {
     }
 
     /// Takes over a backing file that the previous program of this process has registered.
-    #[must_use]
     pub fn inherit(&self, number: u32) -> Backing {
         Backing { device: self.0.clone(), number }
     }
@@ -48,7 +47,6 @@ impl Backings {
 
 impl Backing {
     /// The id to put in [`Opened::backing`](crate::abi::Opened::backing).
-    #[must_use]
     pub fn number(&self) -> u32 {
         self.number
     }

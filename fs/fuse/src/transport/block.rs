@@ -60,13 +60,11 @@ impl LoopDevice {
     }
 
     /// The device's file in `/dev`.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// Leaves the device attached when this process exits.
-    #[must_use]
     pub fn keep(mut self) -> PathBuf {
         self.file = None;
         self.path.clone()

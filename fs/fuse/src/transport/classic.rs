@@ -39,7 +39,6 @@ impl Lanes {
     }
 
     /// The devices, by the number of their lane.
-    #[must_use]
     pub fn devices(&self) -> Vec<Arc<Device>> {
         self.lock().clone()
     }
@@ -53,14 +52,12 @@ impl Lanes {
 
 impl Classic {
     /// Wraps a device that has already been mounted.
-    #[must_use]
     pub fn new(device: Device) -> Self {
         Self::polling(device, &[], Duration::ZERO)
     }
 
     /// Like [`Self::new`], but the lanes are pinned to `cores`, if there are any, and poll until the mount has had no
     /// request for `idle`.
-    #[must_use]
     pub fn polling(device: Device, cores: &[usize], idle: Duration) -> Self {
         let device = Arc::new(device);
         let lanes = Lanes(Arc::new(Mutex::new(vec![device.clone()])));
@@ -82,7 +79,6 @@ impl Classic {
     }
 
     /// Returns a handle for the lanes' descriptors.
-    #[must_use]
     pub fn lanes(&self) -> Lanes {
         self.lanes.clone()
     }
@@ -98,7 +94,6 @@ impl Classic {
     }
 
     /// Returns a handle for registering this mount's backing files.
-    #[must_use]
     pub fn backings(&self) -> Backings {
         Backings(self.device.clone())
     }

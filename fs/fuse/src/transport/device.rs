@@ -44,7 +44,6 @@ pub struct MountSettings {
     pub source: String,
     /// The filesystem type is `fuse.` or `fuseblk.` followed by this.
     pub subtype: String,
-    /// Mount flags.
     pub flags: MountFlags,
     /// Whether the kernel checks permissions by mode, owner and group. The filesystem may check again.
     pub default_permissions: bool,
@@ -63,7 +62,6 @@ impl Device {
     }
 
     /// Whether this kernel passes `sync` and `syncfs` on to a mount [on a loop device](Self::mount_block), and to no other.
-    #[must_use]
     pub fn syncs_only_block_mounts() -> bool {
         let offer =
             Self::kernel_offer().inspect_err(|error| tracing::info!(%error, "cannot ask for the FUSE features"));
@@ -136,7 +134,6 @@ impl Device {
     }
 
     /// The underlying file.
-    #[must_use]
     pub fn file(&self) -> &File {
         &self.file
     }
@@ -151,7 +148,6 @@ impl Device {
     }
 
     /// Whether the mount has neither ended nor been aborted.
-    #[must_use]
     pub fn is_connected(&self) -> bool {
         let mut polled = [PollFd::new(self.file.as_fd(), PollFlags::empty())];
         poll(&mut polled, PollTimeout::ZERO) != Ok(1)

@@ -86,7 +86,6 @@ pub struct Ticket {
 impl Ticket {
     /// Creates a ticket for a request that arrived in `slot` of `port`. `unique` is its id, or `None` if it takes no
     /// reply.
-    #[must_use]
     pub fn new(port: Arc<dyn Port>, slot: u64, unique: Option<u64>) -> Self {
         Self { port, slot, unique }
     }

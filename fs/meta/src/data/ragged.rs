@@ -33,11 +33,8 @@ const MIN_SHARED_EXTENTS: u64 = 1 << 20;
 /// A fragmented file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FragmentedFile {
-    /// The filesystem.
     pub fs: FsId,
-    /// The file.
     pub ino: InodeId,
-    /// Its version.
     pub version: u64,
     /// Its number of extents.
     pub extents: u64,

@@ -14,7 +14,6 @@ pub struct ReceiptKey(Arc<dyn Fn() -> Vec<[u8; 32]> + Send + Sync>);
 
 impl ReceiptKey {
     /// Derives the key from the cluster key.
-    #[must_use]
     pub fn derive(cluster_key: &[u8]) -> Self {
         let key = blake3::derive_key(CONTEXT, cluster_key);
         Self(Arc::new(move || vec![key]))
@@ -22,19 +21,16 @@ impl ReceiptKey {
 
     /// Follows a rotation: derives a key from each of `cluster_keys`, which returns at least one, at every use. Only a
     /// leader checks receipts, before it proposes an entry, so replicas need not agree on the keys.
-    #[must_use]
     pub fn following(cluster_keys: impl Fn() -> Vec<[u8; 32]> + Send + Sync + 'static) -> Self {
         Self(Arc::new(move || cluster_keys().iter().map(|key| blake3::derive_key(CONTEXT, key)).collect()))
     }
 
     /// Creates a signed receipt for a durable chunk of `chunk_bytes` bytes.
-    #[must_use]
     pub fn sign_receipt(&self, drive: DriveId, stripe: StripeId, index: u8, chunk_bytes: u32) -> Receipt {
         Receipt { drive, stripe, index, chunk_bytes, seal: seal(&(self.0)()[0], drive, stripe, index, chunk_bytes) }
     }
 
     /// Verifies a receipt signed by [`Self::sign_receipt`].
-    #[must_use]
     pub fn check_receipt(&self, receipt: &Receipt) -> bool {
         (self.0)().iter().any(|key| {
             let want = seal(key, receipt.drive, receipt.stripe, receipt.index, receipt.chunk_bytes);

@@ -21,7 +21,6 @@ type Rows = Vec<(forebay_env::Key, Vec<u8>)>;
 /// A live stripe that this shard has allocated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StripeUse {
-    /// The stripe.
     pub shape: StripeShape,
     /// The lengths of this shard's extents of it, and 1 for each pin. Shared data counts once for each extent, and
     /// compressed data at its full size.
@@ -32,7 +31,6 @@ pub struct StripeUse {
 
 impl StripeUse {
     /// The size of its data chunks together.
-    #[must_use]
     pub fn data_bytes(&self) -> u64 {
         u64::from(self.shape.geometry.data) * u64::from(self.shape.chunk_bytes)
     }

@@ -20,7 +20,6 @@ use crate::tx::Tx;
 /// What a rebuild needs to know about a stripe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StripeFacts {
-    /// The stripe.
     pub stripe: StripeId,
     /// Its erasure code.
     pub geometry: Geometry,

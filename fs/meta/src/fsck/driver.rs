@@ -149,7 +149,6 @@ pub struct FsckDriver {
 impl FsckDriver {
     /// Starts a check of a filesystem with about `inodes` inodes on these shards. `seed` can be any number, preferably
     /// a random one.
-    #[must_use]
     pub fn new(fs: FsId, shards: Vec<ShardId>, inodes: u64, repair: bool, seed: u64) -> Self {
         let parts = (inodes / PART_INODES + 1).min(PARTS_MAX) as u32;
         let mut this = Self {
@@ -199,7 +198,6 @@ impl FsckDriver {
     }
 
     /// A human-readable description of the current phase.
-    #[must_use]
     pub fn progress(&self) -> String {
         let what = match self.phase {
             Phase::Collect => format!("scanning slice {} of {}", self.part + 1, self.parts),
@@ -277,7 +275,6 @@ impl FsckDriver {
     }
 
     /// Returns the result of the check.
-    #[must_use]
     pub fn into_summary(self) -> Summary {
         self.summary
     }

@@ -20,11 +20,9 @@ const PAGE: usize = 1024;
 pub struct ColdExtent {
     /// The live filesystem.
     pub fs: FsId,
-    /// The file.
     pub ino: InodeId,
     /// For an extent that only snapshots have: the newest one that had it.
     pub until: Option<FsId>,
-    /// Its length.
     pub len: u64,
     /// Its data.
     pub object: ObjectRef,
@@ -43,7 +41,6 @@ fn cold_extent(row: &[u8], value: &[u8]) -> Option<ColdExtent> {
 
 impl<K: Kv> Shard<K> {
     /// Whether most of a file's hot bytes are reserved holes, which no eviction frees.
-    #[must_use]
     pub fn is_mostly_reserved(&self, fs: FsId, ino: InodeId) -> bool {
         let inode = self.view(Timestamp::default()).inode(fs, ino).ok().flatten();
         inode.is_some_and(|inode| inode.reservation.unused_bytes > crate::quota::space(&inode).bytes / 2)

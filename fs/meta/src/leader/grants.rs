@@ -26,9 +26,7 @@ use crate::touch::{made_by_client, revealed_inode, written};
 /// The sender of a read request.
 #[derive(Clone, Copy, Debug)]
 pub struct Requester<'a> {
-    /// The filesystem.
     pub fs: FsId,
-    /// The session.
     pub session: SessionId,
     /// The credentials of the calling user.
     pub cred: &'a Cred,
@@ -231,7 +229,6 @@ pub struct MutationContext {
 
 impl MutationContext {
     /// Extracts that information from a mutation.
-    #[must_use]
     pub fn of(mutation: &Mutation) -> Self {
         let Mutation { fs, id, acknowledged_below, ref op, .. } = *mutation;
         let opens = matches!(op, MutateOp::Create { open: true, .. } | MutateOp::Tmpfile { .. });

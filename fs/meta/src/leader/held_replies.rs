@@ -26,7 +26,6 @@ pub enum HeldReply {
 
 impl HeldReply {
     /// The reply that belongs to `input`, if any. `operation` is the mutation that applying the input was part of.
-    #[must_use]
     pub fn of(input: &Input, operation: Option<OpId>) -> Option<Self> {
         match input {
             Input::Peer(step) => Some(Self::Step(step.txn, step.step)),
@@ -48,7 +47,6 @@ pub struct LeaderLeases {
 
 impl LeaderLeases {
     /// Creates the state for a new leadership term.
-    #[must_use]
     pub fn new(table: LeaseTable) -> Self {
         Self { table, ..Self::default() }
     }

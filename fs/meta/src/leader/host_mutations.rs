@@ -19,7 +19,6 @@ const UNNUMBERED: OpId = OpId { session: HOST_SESSION, sequence: u64::MAX };
 
 /// Returns the input for a mutation of the host's own. [`Shard::prepare`](crate::Shard::prepare) numbers it anew on every
 /// attempt, so an operation that is retried must be idempotent.
-#[must_use]
 pub fn host_mutation(fs: FsId, op: MutateOp) -> Input {
     Input::Mutate(unnumbered(fs, op))
 }

@@ -175,7 +175,6 @@ impl Leases {
 
 impl LeaseTable {
     /// Creates the table for a new term. `sessions` may still hold leases from earlier leaders.
-    #[must_use]
     pub fn new(term: u64, sessions: impl IntoIterator<Item = SessionId>, now: Nanos) -> Self {
         Self {
             awaited: sessions.into_iter().collect(),
@@ -195,7 +194,6 @@ impl LeaseTable {
     }
 
     /// The leadership term that this table belongs to; 0 if there is none.
-    #[must_use]
     pub fn term(&self) -> u64 {
         self.term
     }
@@ -236,7 +234,6 @@ impl LeaseTable {
     }
 
     /// [`Self::may_read`] without revoking anything.
-    #[must_use]
     pub fn is_current(&self, inode: Inode, session: SessionId, now: Nanos) -> bool {
         if self.has_stale_ttl(inode, now) || self.has_ranges(inode) {
             return false;
@@ -256,7 +253,6 @@ impl LeaseTable {
 
     /// Whether the inode's stored state is complete enough to return to `session`: like `is_current`, but the session
     /// itself must not hold an exclusive lease either, since its own state would be newer.
-    #[must_use]
     pub fn is_complete(&self, inode: Inode, session: SessionId, now: Nanos) -> bool {
         self.is_current(inode, session, now) && !self.writes_behind(inode, session)
     }
@@ -270,7 +266,6 @@ impl LeaseTable {
     }
 
     /// Whether the session's own lease on the inode is being revoked.
-    #[must_use]
     pub fn is_being_revoked(&self, inode: Inode, session: SessionId) -> bool {
         self.revocation(inode, session).is_some()
     }
@@ -280,7 +275,6 @@ impl LeaseTable {
     }
 
     /// Whether a session is registered and takes leases and locks.
-    #[must_use]
     pub fn wants_leases(&self, session: SessionId) -> bool {
         self.members.get(&session).is_some_and(|member| member.takes_leases)
     }
@@ -322,7 +316,6 @@ impl LeaseTable {
     }
 
     /// Whether the session holds a lease on the inode, including one being revoked.
-    #[must_use]
     pub fn holds(&self, inode: Inode, session: SessionId) -> bool {
         self.inodes.get(&inode).is_some_and(|leases| leases.holders.contains_key(&session))
     }
@@ -465,7 +458,6 @@ impl LeaseTable {
 
     /// Whether the session holds an exclusive lease on the inode, even one being revoked: its buffered changes may
     /// still arrive.
-    #[must_use]
     pub fn writes_behind(&self, inode: Inode, session: SessionId) -> bool {
         let holder = self.inodes.get(&inode).and_then(|leases| leases.holders.get(&session));
         holder.is_some_and(|holder| holder.mode == LeaseMode::Exclusive)
@@ -480,7 +472,6 @@ impl LeaseTable {
     }
 
     /// The number of the session's last revocation.
-    #[must_use]
     pub fn last_revocation(&self, session: SessionId) -> u64 {
         self.members.get(&session).map_or(0, |member| member.told)
     }
@@ -503,25 +494,21 @@ impl LeaseTable {
     }
 
     /// Whether an in-flight mutation may rename or remove an entry of the directory.
-    #[must_use]
     pub fn is_moving(&self, dir: Inode) -> bool {
         self.moving.contains_key(&dir)
     }
 
     /// Whether a session is registered.
-    #[must_use]
     pub fn is_member(&self, session: SessionId) -> bool {
         self.members.contains_key(&session)
     }
 
     /// The total number of leases.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.census.held
     }
 
     /// Whether the table holds no leases.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.census.held == 0
     }

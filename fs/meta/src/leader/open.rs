@@ -69,13 +69,11 @@ pub struct OpenTable {
 
 impl OpenTable {
     /// The table of a shard's first leader: nothing is open and no reports are needed.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// The table of a leader that succeeds another.
-    #[must_use]
     pub fn after_failover() -> Self {
         Self { introduced: Some(BTreeSet::new()), incomplete: true, ..Self::default() }
     }
@@ -103,7 +101,6 @@ impl OpenTable {
     }
 
     /// Whether this leader knows which files the session has open.
-    #[must_use]
     pub fn is_registered(&self, session: SessionId) -> bool {
         session == OWN || self.introduced.as_ref().is_none_or(|introduced| introduced.contains(&session))
     }
@@ -114,19 +111,16 @@ impl OpenTable {
     }
 
     /// Whether any session has, or may have, the inode open.
-    #[must_use]
     pub fn is_open(&self, fs: FsId, ino: InodeId) -> bool {
         self.incomplete || self.open.contains_key(&(fs, ino))
     }
 
     /// Whether the session has the inode open in any mode.
-    #[must_use]
     pub fn holds(&self, fs: FsId, session: SessionId, ino: InodeId) -> bool {
         self.how(fs, session, ino).is_some()
     }
 
     /// Whether the session has the inode open for writing.
-    #[must_use]
     pub fn holds_for_write(&self, fs: FsId, session: SessionId, ino: InodeId) -> bool {
         self.how(fs, session, ino).is_some_and(|opened| opened.write)
     }
@@ -137,7 +131,6 @@ impl OpenTable {
     }
 
     /// Serves [`FsckRead::Writers`](forebay_wire::meta::FsckRead::Writers). `joined` are the sessions that may have leases.
-    #[must_use]
     pub fn writers(&self, fs: FsId, mut inodes: Vec<InodeId>, joined: &[SessionId]) -> FsckReply {
         if !self.incomplete || joined.iter().all(|session| self.is_registered(*session)) {
             inodes.retain(|ino| self.is_written(fs, *ino));

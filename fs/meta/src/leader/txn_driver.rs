@@ -50,21 +50,18 @@ pub enum Progress {
 
 impl TxnDriver {
     /// Starts with the steps that a shard requested ([`Effect::Send`](crate::Effect::Send)).
-    #[must_use]
     pub fn new(mut round: Round) -> Self {
         let (looking, heard) = (RenameChecks::before(&mut round), vec![None; round.asks.len()]);
         Self { name: (round.txn, round.first), answers: Vec::new(), round, heard, looking }
     }
 
     /// The transaction and the step that this errand started with.
-    #[must_use]
     pub fn name(&self) -> (TxnId, u32) {
         self.name
     }
 
     /// The unanswered requests, at least one, each with its number and target shard. They may be sent concurrently; new
     /// ones appear only when all have replies.
-    #[must_use]
     pub fn asks(&self) -> Vec<(usize, ShardId, MetaCall)> {
         if let Some((shard, op)) = self.looking.as_ref().map(RenameChecks::ask) {
             return vec![(0, shard, MetaCall::Read { fs: self.round.fs, session: OWN, cred: Cred::ROOT, op })];

@@ -33,7 +33,6 @@ pub(crate) fn may_use_group(cred: &Cred, gid: u32) -> bool {
 
 /// Whether an inode's mode and access ACL give a user other than root the bits `want` of `rwx`. `acl` is the value of
 /// its extended attribute, or empty.
-#[must_use]
 pub fn mode_permits(attr: &forebay_types::Attr, acl: &[u8], cred: &Cred, want: u16) -> bool {
     crate::namespace::acl::decode(acl).is_ok_and(|acl| grants(attr, acl.as_ref(), cred, want))
 }

@@ -46,7 +46,6 @@ pub(crate) fn encode(acl: &Acl) -> Bytes {
 
 /// Returns the mode for a copy that lacks a file's access ACL, given as an attribute value. The copy admits no user
 /// whom the ACL keeps out. An unreadable ACL admits only the owner.
-#[must_use]
 pub fn plain_mode(mode: u16, acl: &[u8]) -> u16 {
     let Ok(Some(acl)) = decode(acl) else { return mode & !0o077 };
     let mask = acl.mask.unwrap_or(7);
@@ -57,7 +56,6 @@ pub fn plain_mode(mode: u16, acl: &[u8]) -> u16 {
 }
 
 /// Returns the mode for a copy that has another group. Its group has members of both classes, and so have its others.
-#[must_use]
 pub fn mode_in_other_group(mode: u16) -> u16 {
     let common = mode >> 3 & mode & 0o007;
     mode & !0o077 | common << 3 | common

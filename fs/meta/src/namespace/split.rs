@@ -151,7 +151,6 @@ impl Inode {
 }
 
 /// The number of partitions per split directory in a cluster of `shard_count` shards.
-#[must_use]
 pub fn parts_of(shard_count: u16) -> u16 {
     shard_count.checked_next_power_of_two().unwrap_or(MAX_PARTS).clamp(MIN_PARTS, MAX_PARTS)
 }

@@ -25,7 +25,6 @@ const ROOM_AGAIN: u64 = 256;
 /// A new budget for one shard, for [`QuotaChange::Share`](forebay_wire::meta::QuotaChange::Share).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Decision {
-    /// The shard.
     pub shard: ShardId,
     /// The number of the previous decision.
     pub after: u64,
@@ -59,7 +58,6 @@ impl Part {
 
 /// Computes new budgets from the owner's current usage in each shard and its usage in the last round (`before`).
 /// `limits` is `None` if the owner no longer has a quota. Every shard must be in `usage`.
-#[must_use]
 pub fn decide(
     limits: Option<Limits>,
     usage: &BTreeMap<ShardId, OwnerUsage>,

@@ -52,13 +52,11 @@ pub struct CutDriver {
 
 impl CutDriver {
     /// Starts snapshot `id` of `fs`. All times are of one monotonic clock.
-    #[must_use]
     pub fn new(fs: FsId, id: FsId, now_ms: u64) -> Self {
         Self { fs, id, phase: Phase::Flush, phase_began_ms: now_ms, step: 0, deadline_ms: now_ms + FLUSH_LIMIT_MS }
     }
 
     /// The call of this round, which is the same for every shard.
-    #[must_use]
     pub fn call(&self) -> MetaCall {
         let Self { fs, id, step, .. } = *self;
         let op = match self.phase {
@@ -75,7 +73,6 @@ impl CutDriver {
     }
 
     /// Whether these replies end the flush, so that the next round pauses the filesystem.
-    #[must_use]
     pub fn ends_flush(&self, replies: &[Option<MetaReply>]) -> bool {
         self.phase == Phase::Flush && replies.iter().all(|reply| matches!(reply, Some(MetaReply::Done)))
     }

@@ -22,9 +22,7 @@ const CROWDED_IDLE_TIME: Duration = Duration::from_secs(10);
 pub struct JobCounts {
     /// Slurm's job id; `None` for processes outside any job.
     pub job: Option<u32>,
-    /// The user.
     pub uid: u32,
-    /// The counts.
     pub counts: IoCounts,
 }
 

@@ -189,13 +189,11 @@ impl Accounting {
     }
 
     /// The counts of the jobs and users that were active in the last 10 minutes.
-    #[must_use]
     pub fn snapshot(&self) -> Vec<JobCounts> {
         self.collect(Instant::now()).list()
     }
 
     /// Everything counted since the mount began.
-    #[must_use]
     pub fn total(&self) -> IoCounts {
         self.collect(Instant::now()).total
     }

@@ -22,24 +22,13 @@ fn remedy(error: &std::io::Error) -> &'static str {
 pub enum NodeCallError {
     /// No daemon is listening on the socket.
     #[error("no Forebay client at {}: {source}; {}", socket.display(), remedy(source))]
-    Away {
-        /// The socket.
-        socket: PathBuf,
-        /// The OS error.
-        source: io::Error,
-    },
+    Away { socket: PathBuf, source: io::Error },
     /// The connection failed or timed out.
     #[error("the Forebay client at {} did not answer: {source}", socket.display())]
-    Broken {
-        /// The socket.
-        socket: PathBuf,
-        /// The OS error.
-        source: io::Error,
-    },
+    Broken { socket: PathBuf, source: io::Error },
     /// The reply is invalid.
     #[error("the Forebay client at {} sent an invalid reply ({reason}): install the same release of both programs", socket.display())]
     Garbled {
-        /// The socket.
         socket: PathBuf,
         /// What is wrong.
         reason: String,

@@ -26,16 +26,12 @@ pub enum ForceError {
     },
     /// There are several mounts, and no mountpoint was given.
     #[error("several Forebay filesystems are mounted ({mountpoints}): name one")]
-    Several {
-        /// Their mountpoints.
-        mountpoints: String,
-    },
+    Several { mountpoints: String },
     /// A system call failed.
     #[error("{what}: {source}")]
     Refused {
         /// The step that failed.
         what: String,
-        /// The OS error.
         source: io::Error,
     },
 }

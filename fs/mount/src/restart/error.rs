@@ -16,11 +16,9 @@ pub enum RestartError {
     /// The mount's client does not take the request.
     #[error("cannot restart the client of {}: {}: {cause}; {remedy}", mountpoint.display(), socket.display())]
     Call {
-        /// The mountpoint.
         mountpoint: PathBuf,
         /// The mount's restart socket.
         socket: PathBuf,
-        /// The OS error.
         cause: io::Error,
         /// What to do.
         remedy: &'static str,
@@ -28,7 +26,6 @@ pub enum RestartError {
     /// The client has refused, or has gone back to its program.
     #[error("the client of {} is not restarted, and its previous program still serves the mount: {text}", mountpoint.display())]
     Refused {
-        /// The mountpoint.
         mountpoint: PathBuf,
         /// The cause and the remedy.
         text: String,

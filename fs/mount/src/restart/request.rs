@@ -36,7 +36,6 @@ pub(crate) struct Request {
 /// A mount that a new program serves.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Restarted {
-    /// The mountpoint.
     pub mountpoint: String,
     /// The new program's path.
     pub program: String,

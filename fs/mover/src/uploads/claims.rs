@@ -16,7 +16,6 @@ pub struct Claim {
     pub cluster: String,
     /// Its id.
     pub fs: u32,
-    /// Its cluster's name.
     pub cluster_name: String,
     /// Its name.
     pub filesystem: String,

@@ -19,7 +19,6 @@ pub struct Inodes {
 
 impl Repository {
     /// Starts to read the inodes that `layers` describe.
-    #[must_use]
     pub fn inodes(&self, layers: &[Vec<Object>]) -> Inodes {
         Inodes { repository: self.clone(), merge: Merge::new(layers) }
     }
@@ -38,7 +37,6 @@ impl Repository {
     }
 
     /// Returns a reader of the data in the repository's packs.
-    #[must_use]
     pub fn packs(&self) -> PackReader {
         PackReader { repository: self.clone(), windows: VecDeque::new() }
     }

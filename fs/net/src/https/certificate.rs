@@ -62,7 +62,6 @@ impl Certificate {
     }
 
     /// Accepts each connection with the certificate that is current then.
-    #[must_use]
     pub fn acceptor(self: &Arc<Self>) -> TlsAcceptor {
         let builder = ServerConfig::builder_with_provider(Arc::new(crypto::aws_lc_rs::default_provider()));
         let builder = builder.with_safe_default_protocol_versions().expect("the default provider supports them");
@@ -70,7 +69,6 @@ impl Certificate {
     }
 
     /// When the certificate that is served expires, in seconds since 1970.
-    #[must_use]
     pub fn end_s(&self) -> Option<i64> {
         end_of(self.current().key.cert.first()?)
     }

@@ -31,7 +31,6 @@ impl KeyFile {
     }
 
     /// The fingerprints of the keys, the current one first.
-    #[must_use]
     pub fn fingerprints(&self) -> Vec<String> {
         self.keys.iter().map(fingerprint).collect()
     }
@@ -64,7 +63,6 @@ impl KeyFile {
     }
 
     /// Returns the error for a step that is not taken.
-    #[must_use]
     pub fn refusal(&self, reason: String) -> KeyError {
         KeyError::Step { path: self.path.clone(), reason }
     }

@@ -21,7 +21,6 @@ impl Histogram {
     }
 
     /// Returns the counts so far.
-    #[must_use]
     pub fn latencies(&self) -> Latencies {
         let buckets = self.buckets.each_ref().map(|count| count.load(Relaxed));
         Latencies { buckets, sum_us: self.sum_us.load(Relaxed) }

@@ -34,7 +34,6 @@ impl Page {
     }
 
     /// Returns the page as text.
-    #[must_use]
     pub fn into_text(self) -> String {
         self.families.into_values().collect()
     }

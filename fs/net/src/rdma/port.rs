@@ -100,7 +100,6 @@ impl RdmaPort {
     }
 
     /// Why it does not listen, if RDMA is turned on and the machine has a device.
-    #[must_use]
     pub fn problem(&self) -> Option<String> {
         let has_device = || !matches!(forebay_rdma::find_device(), Err(forebay_rdma::VerbsError::NoDevice));
         self.listening().err().filter(|_| self.is_wanted && has_device())
@@ -137,7 +136,6 @@ impl RdmaPort {
     }
 
     /// The counts since it was opened.
-    #[must_use]
     pub fn served(&self) -> ServedChunks {
         let (shared, now) = (&self.shared, |count: &AtomicU64| count.load(Ordering::Relaxed));
         ServedChunks {

@@ -194,7 +194,6 @@ pub struct SpreadUpload {
 
 impl SpreadUpload {
     /// The store's name for the upload.
-    #[must_use]
     pub fn id(&self) -> &str {
         &self.upload.record.upload_id
     }

@@ -16,7 +16,6 @@ impl HostMemory {
     pub const SMALL: Self = Self { chunk_cache_bytes: 64 << 20, recall_bytes: 64 << 20 };
 
     /// For the only host of a machine.
-    #[must_use]
     pub fn of(sizing: &Sizing) -> Self {
         // Recalled data and its parity pass through the buffer pool, which must keep room for clients' requests.
         Self { chunk_cache_bytes: sizing.block_cache_bytes, recall_bytes: sizing.pool_bytes / 8 }

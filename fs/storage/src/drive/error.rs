@@ -19,16 +19,12 @@ pub enum OpenError {
     },
     /// The path already exists, or the block device already holds a drive.
     #[error("{} already exists: choose another path, or remove it if nothing in it is needed", path.display())]
-    Exists {
-        /// The path.
-        path: PathBuf,
-    },
+    Exists { path: PathBuf },
     /// The drive does not belong to this host.
     #[error(
         "{} is drive {drive} of cluster {cluster}, which does not belong to this host: return it to its host, or wipe it if nothing on it is needed; if this host has lost its directory, see 'forebay cluster recover --help'", path.display()
     )]
     NotOurs {
-        /// The path.
         path: PathBuf,
         /// The drive UUID in the superblock.
         drive: Uuid,
@@ -49,10 +45,7 @@ pub enum OpenError {
     },
     /// The path does not exist.
     #[error("drive {} does not exist: check the path and that its disk is mounted", path.display())]
-    Missing {
-        /// The path.
-        path: PathBuf,
-    },
+    Missing { path: PathBuf },
     /// Neither superblock can be used.
     #[error("drive {}: {reason}: {}", path.display(), remedy(reason))]
     Superblock {
@@ -125,7 +118,6 @@ pub enum DriveError {
     /// The chunk is not on the drive.
     #[error("{stripe} chunk {index} is not on this drive")]
     NotFound {
-        /// The stripe.
         stripe: StripeId,
         /// Index of the chunk in the stripe.
         index: u8,
@@ -133,7 +125,6 @@ pub enum DriveError {
     /// The chunk failed verification.
     #[error("{stripe} chunk {index} is corrupt from block {block} on")]
     Corrupt {
-        /// The stripe.
         stripe: StripeId,
         /// Index of the chunk in the stripe.
         index: u8,
@@ -149,7 +140,6 @@ pub enum DriveError {
     /// The drive holds different data for the chunk, written under a later map.
     #[error("{stripe} chunk {index} was already written under map {held}: refetch the map")]
     StaleEpoch {
-        /// The stripe.
         stripe: StripeId,
         /// Index of the chunk in the stripe.
         index: u8,

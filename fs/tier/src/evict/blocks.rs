@@ -18,20 +18,17 @@ const CHECKSUM_BYTES: usize = 16;
 const STORED_BLOCK_BYTES: u64 = BLOCK_BYTES + CHECKSUM_BYTES as u64;
 
 /// The size of an object with this much data.
-#[must_use]
 pub fn stored_bytes(data_bytes: u64) -> u64 {
     data_bytes + data_bytes.div_ceil(BLOCK_BYTES) * CHECKSUM_BYTES as u64
 }
 
 /// The size of the data in an object of this size. Returns `None` if no object has that size.
-#[must_use]
 pub fn data_bytes(stored: u64) -> Option<u64> {
     let data = stored.checked_sub(stored.div_ceil(STORED_BLOCK_BYTES) * CHECKSUM_BYTES as u64)?;
     (stored_bytes(data) == stored).then_some(data)
 }
 
 /// The part of an object with `data_bytes` of data that [`decode`] needs for `range` of that data.
-#[must_use]
 pub fn stored_range(data_bytes: u64, range: ByteRange) -> ByteRange {
     let end = range.end().div_ceil(BLOCK_BYTES) * STORED_BLOCK_BYTES;
     ByteRange::between(range.offset / BLOCK_BYTES * STORED_BLOCK_BYTES, end.min(stored_bytes(data_bytes)))
@@ -59,7 +56,6 @@ pub struct Encoder {
 
 impl Encoder {
     /// Starts the object `key`, which is to hold exactly `data_bytes` of data.
-    #[must_use]
     pub fn new(key: &str, data_bytes: u64) -> Self {
         Self { key: key.to_owned(), index: 0, left: data_bytes, block: Vec::new(), cipher: None }
     }

@@ -17,31 +17,26 @@ pub(crate) const ENCRYPTED_SUFFIX: &str = ".2";
 const REPLACED: &str = "replaced";
 
 /// The directory of a filesystem's evicted objects.
-#[must_use]
 pub fn directory(cluster: Uuid, fs: FsId) -> String {
     format!("{EVICTED_PREFIX}/{cluster}-{}", fs.0)
 }
 
 /// The directory in which release 0.1.0 put the objects of every cluster's filesystem with this id.
-#[must_use]
 pub fn legacy_directory(fs: FsId) -> String {
     format!("{EVICTED_PREFIX}/{}", fs.0)
 }
 
 /// Returns the key of a new object. Only `session` may create references to it.
-#[must_use]
 pub fn new(directory: &str, session: SessionId, random: Uuid) -> String {
     format!("{directory}/{:02x}/{}-{random}{SUFFIX}", random.0[0], session.0)
 }
 
 /// [`new`] for an encrypted filesystem.
-#[must_use]
 pub fn new_encrypted(directory: &str, session: SessionId, random: Uuid) -> String {
     new(directory, session, random).trim_end_matches(SUFFIX).to_owned() + ENCRYPTED_SUFFIX
 }
 
 /// Returns the session that wrote an object, or `None` unless [`new`] made the key for this directory.
-#[must_use]
 pub fn writer(directory: &str, key: &str) -> Option<SessionId> {
     let (session, random) = name::split(key).1.split_once('.')?.0.split_once('-')?;
     let (session, random) = (SessionId(session.parse().ok()?), random.parse().ok()?);
@@ -49,7 +44,6 @@ pub fn writer(directory: &str, key: &str) -> Option<SessionId> {
 }
 
 /// Whether release 0.1.0 could have written this key for the filesystem.
-#[must_use]
 pub fn is_legacy(fs: FsId, key: &str) -> bool {
     let numbers = || {
         let (ino, name) = key.strip_prefix(&legacy_directory(fs))?.strip_prefix('/')?.split_once('/')?;
@@ -62,25 +56,21 @@ pub fn is_legacy(fs: FsId, key: &str) -> bool {
 }
 
 /// Whether a key is that of evicted data, of any release, in this tier or in one that is attached below it.
-#[must_use]
 pub fn is_evicted(key: &str) -> bool {
     key.split('/').any(|part| part == EVICTED_PREFIX)
 }
 
 /// Whether an object has checksums or tags between its blocks.
-#[must_use]
 pub fn has_checksums(key: &str) -> bool {
     (key.ends_with(SUFFIX) && is_evicted(key)) || is_encrypted(key)
 }
 
 /// Whether an object has the encrypted layout.
-#[must_use]
 pub fn is_encrypted(key: &str) -> bool {
     key.ends_with(ENCRYPTED_SUFFIX) && is_evicted(key)
 }
 
 /// Identifies an evicted object, through whichever tier it is reached. A collision only keeps an object too long.
-#[must_use]
 pub fn digest(key: &str) -> u64 {
     hash(name::split(key).1)
 }
@@ -92,39 +82,33 @@ fn hash(text: &str) -> u64 {
 }
 
 /// Returns the key of the object that identifies a tier.
-#[must_use]
 pub fn identity(directory: &str, tier: TierId) -> String {
     format!("{directory}/tier-{}.id", tier.0)
 }
 
 /// Identifies an imported object, in any version and with anybody's keys.
-#[must_use]
 pub fn import_digest(tier: TierId, key: &str) -> u64 {
     hash(&format!("{}/{key}", site_tier(tier).0))
 }
 
 /// Returns the key of the saved copy of one version of an imported object.
-#[must_use]
 pub fn replaced(directory: &str, import_digest: u64, etag: &str) -> String {
     format!("{directory}/{REPLACED}/{import_digest:016x}-{:016x}{SUFFIX}", hash(etag))
 }
 
 /// Returns the key of the saved copy of an imported object that had another ETag than `etag` by then.
-#[must_use]
 pub fn replaced_after_change(directory: &str, import_digest: u64, etag: &str) -> String {
     // No ETag has a line break.
     replaced(directory, import_digest, &format!("{etag}\nchanged"))
 }
 
 /// Returns the [`import_digest`] in a key of [`replaced`], or `None` for any other key.
-#[must_use]
 pub fn replaced_digest(directory: &str, key: &str) -> Option<u64> {
     let name = key.strip_prefix(directory)?.strip_prefix(&format!("/{REPLACED}/"))?.strip_suffix(SUFFIX)?;
     u64::from_str_radix(name.split_once('-')?.0, 16).ok()
 }
 
 /// Returns the directories that a filesystem's objects can be in, innermost first.
-#[must_use]
 pub fn directories(directory: &str) -> Vec<String> {
     let inner = (0..=u8::MAX).map(|first| format!("{directory}/{first:02x}"));
     inner.chain([format!("{directory}/{REPLACED}"), directory.to_owned(), EVICTED_PREFIX.to_owned()]).collect()

@@ -53,7 +53,6 @@ pub struct Report {
     pub time_s: i64,
     /// Files evicted.
     pub files: u64,
-    /// Their bytes.
     pub bytes: u64,
     /// Files moved to the warm drives.
     #[serde(default)]
@@ -67,19 +66,16 @@ pub struct Report {
 
 impl Policy {
     /// The pause between two passes that look for old files; `None` if age does not matter.
-    #[must_use]
     pub fn interval_ms(&self) -> Option<u64> {
         self.move_after_s.map(interval_ms)
     }
 
     /// The same for the passes that move files to the warm drives.
-    #[must_use]
     pub fn warm_interval_ms(&self) -> Option<u64> {
         self.warm_after_s.map(interval_ms)
     }
 
     /// Whether a file that has been unused for `idle_s` is old enough.
-    #[must_use]
     pub fn is_due(&self, idle_s: u64) -> bool {
         self.move_after_s.is_some_and(|after_s| idle_s >= after_s)
     }
@@ -103,7 +99,6 @@ pub struct Observed {
 /// Returns for how many seconds a closed file has certainly been neither read nor changed.
 ///
 /// The change time stands for writes, because programs such as `tar` and `cp -a` set an old modification time.
-#[must_use]
 pub fn idle_s(attr: &Attr, Observed { now, since, used }: Observed) -> u64 {
     let mut last = attr.ctime.max(used);
     // A time in the future was set by hand, and must not pin the file.
@@ -130,7 +125,6 @@ pub struct Coldest<T> {
 
 impl<T> Coldest<T> {
     /// Starts an empty selection.
-    #[must_use]
     pub fn new(wanted_bytes: u64, max_files: usize) -> Self {
         Self { wanted_bytes, max_files, bytes: 0, offers: 0, files: BTreeMap::new() }
     }
@@ -159,7 +153,6 @@ impl<T> Coldest<T> {
     }
 
     /// Returns the selection, coldest first.
-    #[must_use]
     pub fn into_files(self) -> Vec<T> {
         self.files.into_values().rev().map(|(_, file)| file).collect()
     }

@@ -8,7 +8,6 @@ use forebay_types::{Geometry, limits};
 const CHUNK_BYTES: u64 = limits::CHUNK_MAX_BYTES as u64;
 
 /// Whether a file of this size shares a stripe. Smaller ones are stored inline, and larger ones do not fit a chunk.
-#[must_use]
 pub fn shares_stripe(size_bytes: u64) -> bool {
     size_bytes > limits::INLINE_MAX as u64 && size_bytes <= CHUNK_BYTES
 }
@@ -22,7 +21,6 @@ pub struct StripeQueue<T> {
 
 impl<T> StripeQueue<T> {
     /// An empty queue for stripes of this geometry.
-    #[must_use]
     pub fn new(geometry: Geometry) -> Self {
         Self { data_chunks: usize::from(geometry.data.max(1)), files: Vec::new() }
     }

@@ -10,19 +10,16 @@ use super::record::{ATIME, DATA, ENTRY, INODE, XATTR};
 use super::{Data, Entry, Hex, Inode, Object, Parts, Record, SPAN_BYTES, Value, Xattr, hash};
 
 /// Returns an inode's `id`. Ids ascend when the shards are read one after the other.
-#[must_use]
 pub fn id_of(ino: InodeId) -> u64 {
     ino.0.rotate_right(limits::SHARD_BITS)
 }
 
 /// The inverse of [`id_of`].
-#[must_use]
 pub fn ino_of(id: u64) -> InodeId {
     InodeId(id.rotate_left(limits::SHARD_BITS))
 }
 
 /// Returns the values of an inode, except those of its data.
-#[must_use]
 pub fn describe(attr: &Attr, target: &[u8], mut xattrs: Vec<(Vec<u8>, Vec<u8>)>, entries: &[DirEntry]) -> Parts {
     let inode = Inode {
         kind: attr.kind.into(),
@@ -60,14 +57,12 @@ pub struct Span {
 
 impl Span {
     /// Returns the digest of the extents. Extents are immutable, so equal digests mean equal data.
-    #[must_use]
     pub fn source(&self) -> String {
         hash(&forebay_wire::encode(&self.extents))
     }
 }
 
 /// Divides the sorted extents of a file with `size` bytes into spans.
-#[must_use]
 pub fn spans(extents: &[Extent], size: u64) -> Vec<Span> {
     let mut spans: Vec<Span> = Vec::new();
     for extent in extents.iter().filter(|extent| extent.location != Location::Hole) {
@@ -106,7 +101,6 @@ pub enum Change {
 /// Returns the steps, in the order of a layer, that turn an inode's `old` values into `new` and the data of `spans`.
 /// With `is_full`, the layer has no earlier ones, so it repeats what is unchanged. Data is reused only from packs for
 /// which `is_stored` holds.
-#[must_use]
 pub fn changes(
     id: u64,
     mut old: Parts,

@@ -29,7 +29,6 @@ pub struct Locator {
 
 impl Locator {
     /// Returns the locator of a snapshot's upload to the tier at `root`.
-    #[must_use]
     pub fn new(root: &str, cluster: Uuid, fs: FsId, snapshot: FsId) -> Self {
         let (root, repository) = (root.trim_end_matches('/').to_owned(), format!("{cluster}-{}", fs.0));
         Self { root, repository, number: snapshot.snapshot_number() }
@@ -63,19 +62,16 @@ impl Locator {
     }
 
     /// Turns a key below the repository into one below the tier's root.
-    #[must_use]
     pub fn key(&self, below: &str) -> String {
         format!("{EVICTED_PREFIX}/snapshots/{}/{below}", self.repository)
     }
 
     /// The manifest's key below the tier's root.
-    #[must_use]
     pub fn manifest_key(&self) -> String {
         self.key(&format!("{MANIFESTS}/{}.1", self.number))
     }
 
     /// The marker's key below the tier's root.
-    #[must_use]
     pub fn marker_key(&self) -> String {
         self.key(&format!("{MARKERS}/{}.1", self.number))
     }
@@ -88,7 +84,6 @@ impl fmt::Display for Locator {
 }
 
 /// Returns the number in the name of a manifest or marker, or `None` for any other name.
-#[must_use]
 pub fn number_of(name: &str) -> Option<u32> {
     let number: u32 = name.strip_suffix(".1")?.parse().ok()?;
     (format!("{number}.1") == name).then_some(number)

@@ -19,7 +19,6 @@ pub struct Merge {
 
 impl Merge {
     /// Starts to merge layers, of which later ones override earlier ones.
-    #[must_use]
     pub fn new(layers: &[Vec<Object>]) -> Self {
         let layer =
             |segments: &Vec<Object>| Layer { unread: segments.clone().into(), records: VecDeque::new(), last: None };
@@ -27,7 +26,6 @@ impl Merge {
     }
 
     /// Returns a layer and its next segment, if the layer may have more records of its first inode.
-    #[must_use]
     pub fn wanted(&self) -> Option<(usize, Object)> {
         self.layers.iter().enumerate().find_map(|(index, layer)| {
             let (first, last) = (layer.records.front(), layer.records.back());

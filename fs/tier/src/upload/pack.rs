@@ -17,7 +17,6 @@ const WAITING_MAX: usize = 1 << 16;
 pub struct Sealed {
     /// Its key and size.
     pub object: Object,
-    /// Its data.
     pub data: Vec<u8>,
 }
 
@@ -36,7 +35,6 @@ pub struct Packer {
 
 impl Packer {
     /// Starts a layer whose objects belong to `run`.
-    #[must_use]
     pub fn new(run: Uuid) -> Self {
         Self { run, ..Self::default() }
     }

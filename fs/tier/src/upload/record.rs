@@ -89,7 +89,6 @@ impl Manifest {
     }
 
     /// Encodes the manifest.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings and numbers always serialize")
     }
@@ -113,7 +112,6 @@ impl Marker {
     }
 
     /// Encodes the marker of a run.
-    #[must_use]
     pub fn encode(run: Uuid) -> Vec<u8> {
         serde_json::to_vec(&Self { run: run.to_string() }).expect("strings always serialize")
     }
@@ -130,7 +128,6 @@ pub struct Object {
 
 impl Object {
     /// Returns the object in which `run` stores `data`.
-    #[must_use]
     pub fn of(run: Uuid, data: &[u8], key: Option<&DataKey>) -> Self {
         let (name, suffix) = key.map_or_else(|| (hash(data), ".1"), |key| (key.hash(data), ENCRYPTED_SUFFIX));
         let key = format!("{OBJECTS}/{}/{}{suffix}", &run.to_string()[..RUN_DIGITS], &name[..NAME_DIGITS]);
@@ -142,7 +139,6 @@ impl Object {
     }
 
     /// Whether a key below the repository is that of a pack or a segment.
-    #[must_use]
     pub fn is_key(key: &str) -> bool {
         let is_hex = |text: &str, len: usize| text.len() == len && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let stem = key.strip_suffix(".1").or(key.strip_suffix(ENCRYPTED_SUFFIX));
@@ -202,9 +198,7 @@ pub struct Inode {
     pub kind: Kind,
     /// Permission bits.
     pub mode: u16,
-    /// Owner.
     pub uid: u32,
-    /// Group.
     pub gid: u32,
     /// The size of a regular file; otherwise 0.
     pub size: u64,
@@ -271,16 +265,13 @@ impl From<Time> for Timestamp {
 /// An extended attribute.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Xattr {
-    /// Its name.
     pub name: Hex,
-    /// Its value.
     pub value: Hex,
 }
 
 /// An entry of a directory.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Entry {
-    /// Its name.
     pub name: Hex,
     /// Its inode.
     pub id: u64,
@@ -291,7 +282,6 @@ pub struct Entry {
 pub struct Data {
     /// The range's length.
     pub len: u64,
-    /// The pack.
     pub pack: Object,
     /// The offset in the pack's data.
     pub offset: u64,

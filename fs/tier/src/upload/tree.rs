@@ -10,7 +10,6 @@ use super::{Data, Entry, Inode, Kind, Malformed, Parts, SPAN_BYTES, Time, Value,
 /// An inode whose values are consistent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Node {
-    /// Its id.
     pub id: u64,
     /// Its attributes.
     pub inode: Inode,
@@ -128,25 +127,21 @@ pub struct Tree {
 
 impl Tree {
     /// The root directory.
-    #[must_use]
     pub fn root(&self) -> &Node {
         &self.levels[0][0]
     }
 
     /// The other directories by depth, without their entries.
-    #[must_use]
     pub fn levels(&self) -> &[Vec<Node>] {
         &self.levels[1..]
     }
 
     /// Returns an inode's names, each with the id of its directory. The root and inodes outside the tree have none.
-    #[must_use]
     pub fn names(&self, id: u64) -> &[(u64, Vec<u8>)] {
         self.names.get(&id).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Returns the components of an inode's first path, from the root down.
-    #[must_use]
     pub fn components(&self, mut id: u64) -> Vec<&[u8]> {
         let mut components = Vec::new();
         while let Some((parent, name)) = self.names(id).first() {
@@ -158,7 +153,6 @@ impl Tree {
     }
 
     /// Returns an inode's first path, for messages.
-    #[must_use]
     pub fn path(&self, id: u64) -> String {
         format!("/{}", String::from_utf8_lossy(&self.components(id).join(&b'/')))
     }

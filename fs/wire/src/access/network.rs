@@ -29,13 +29,11 @@ fn first_address(address: IpAddr, prefix_bits: u8) -> [u8; 16] {
 
 impl Network {
     /// Whether an address is in the network.
-    #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
         first_address(address, self.prefix_bits) == self.first
     }
 
     /// Whether every address of `other` is in the network.
-    #[must_use]
     pub fn includes(&self, other: &Self) -> bool {
         other.prefix_bits >= self.prefix_bits && self.contains(other.first.into())
     }

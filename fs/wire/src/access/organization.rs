@@ -15,7 +15,6 @@ pub const ROOT_NAME: &str = "root";
 pub struct Organization {
     /// From 1, and never reused.
     pub id: u32,
-    /// Its name.
     pub name: String,
     /// The limit on the sum of its filesystems' capacities.
     pub capacity_bytes: u64,
@@ -39,7 +38,6 @@ pub struct FsGroup {
     pub id: u32,
     /// Unique in the cluster.
     pub name: String,
-    /// Its organization.
     pub organization: u32,
     /// What its new filesystems get.
     pub defaults: GroupDefaults,
@@ -50,9 +48,7 @@ pub struct FsGroup {
 /// Whom a filesystem belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct Ownership {
-    /// Its organization.
     pub organization: u32,
-    /// Its group.
     pub group: Option<u32>,
     /// Its share of the organization's capacity. `None` in [`ROOT`], where only its quota has a capacity.
     pub capacity_bytes: Option<u64>,
@@ -61,11 +57,9 @@ pub struct Ownership {
 /// A filesystem to create.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct NewFilesystem {
-    /// Its name.
     pub name: String,
     /// Its organization; `None` for that of its group, or else of the caller.
     pub organization: Option<String>,
-    /// Its group.
     pub group: Option<String>,
     /// Its compression; `None` for that of its group.
     pub compression: Option<Compression>,

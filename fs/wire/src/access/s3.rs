@@ -53,7 +53,6 @@ pub struct BucketModes {
 }
 
 /// Splits an entry of [`S3Key::buckets`] into its bucket and its prefix.
-#[must_use]
 pub fn split_scope(scope: &str) -> (&str, &str) {
     scope.split_once('/').unwrap_or((scope, ""))
 }
@@ -70,7 +69,6 @@ pub fn check_scope(scope: &str) -> Result<(), String> {
 
 impl S3Key {
     /// Whether it may use a key or a prefix of a bucket. `None` asks whether it may use any.
-    #[must_use]
     pub fn reaches(&self, bucket: &str, key: Option<&str>) -> bool {
         let mut scopes = self.buckets.iter().map(|scope| split_scope(scope));
         self.buckets.is_empty()
@@ -78,7 +76,6 @@ impl S3Key {
     }
 
     /// Whether a recovery has suspended it. Its expiry is then negated, or 0 for none, so gateways of any release refuse it.
-    #[must_use]
     pub fn is_suspended(&self) -> bool {
         self.expires_s.is_some_and(|end| end <= 0)
     }
@@ -107,13 +104,9 @@ pub enum S3Change {
     /// Add a bucket.
     AddBucket(Bucket),
     /// Remove a bucket. Its files stay.
-    RemoveBucket {
-        /// Its name.
-        name: String,
-    },
+    RemoveBucket { name: String },
     /// Add a key.
     CreateKey {
-        /// The key.
         key: S3Key,
         /// Its organization; `None` for that of its first bucket, or else of the caller.
         organization: Option<String>,

@@ -12,13 +12,11 @@ use crate::store::Secret;
 const USER_BIT: u32 = 1 << 31;
 
 /// The id of a user's tier. Returns `None` if `site` or `number` is too large.
-#[must_use]
 pub fn user_tier_id(site: TierId, number: u32) -> Option<TierId> {
     (site.0 < 1 << 15 && number < 1 << 16).then_some(TierId(USER_BIT | (site.0 << 16) | number))
 }
 
 /// The attached tier that a user's tier is in. Any other id is returned as it is.
-#[must_use]
 pub fn site_tier(tier: TierId) -> TierId {
     if tier.0 & USER_BIT == 0 { tier } else { TierId((tier.0 & !USER_BIT) >> 16) }
 }
@@ -28,7 +26,6 @@ pub fn site_tier(tier: TierId) -> TierId {
 pub struct UserTier {
     /// Its id, which stays if the keys are removed and set again.
     pub id: TierId,
-    /// The user.
     pub uid: u32,
     /// The place, below the tier's root and without a slash at either end.
     pub prefix: String,
@@ -36,7 +33,6 @@ pub struct UserTier {
 
 impl UserTier {
     /// Whether a key or a prefix is at or below the place.
-    #[must_use]
     pub fn covers(&self, key: &str) -> bool {
         let is_below = |rest: &str| rest.is_empty() || rest.starts_with('/');
         self.prefix.is_empty() || key.strip_prefix(&self.prefix).is_some_and(is_below)

@@ -8,11 +8,9 @@ use crate::chunk::DriveStats;
 /// A host's periodic liveness and status report.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Heartbeat {
-    /// The host.
     pub host: HostId,
     /// Map epoch it has.
     pub epoch: Epoch,
-    /// Its drives.
     pub drives: Vec<DriveStats>,
     /// Sessions for which the shards it leads keep state.
     pub sessions: Vec<SessionId>,
@@ -31,7 +29,6 @@ pub struct Heartbeat {
 /// A shard's progress in rebuilding its chunks on the new drive of a slot.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SlotProgress {
-    /// The shard.
     pub shard: ShardId,
     /// The placement group.
     pub pg: PgId,
@@ -53,7 +50,6 @@ pub struct SlotProgress {
 /// A host's replica of a metadata shard.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ReplicaStatus {
-    /// The shard.
     pub shard: ShardId,
     /// Whether this replica leads it.
     pub leads: bool,
@@ -72,7 +68,6 @@ pub struct ReplicaStatus {
 /// A drive that a host reports as broken.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct DriveFailure {
-    /// The drive.
     pub drive: DriveId,
     /// The operating system's error message.
     pub reason: String,

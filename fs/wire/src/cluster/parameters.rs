@@ -53,7 +53,6 @@ pub struct Formation {
 /// A founding or joining host.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FormingHost {
-    /// Its name.
     pub name: String,
     /// Where it listens, `ip:port`.
     pub address: String,

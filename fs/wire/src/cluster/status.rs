@@ -10,7 +10,6 @@ use crate::map::ClusterMap;
 /// Health of the cluster.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ClusterStatus {
-    /// The map.
     pub map: ClusterMap,
     /// Last reported state of every drive that has reported.
     pub drives: Vec<DriveStats>,
@@ -40,7 +39,6 @@ pub struct RebuildStatus {
 /// A drive that is down or leaving the cluster, and still has slots.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Waiting {
-    /// The drive.
     pub drive: DriveId,
     /// Number of its slots.
     pub slots: u32,

@@ -28,7 +28,6 @@ impl DriveClass {
     pub const ALL: [Self; 2] = [Self::Hot, Self::Warm];
 
     /// The number for a new layout of this class.
-    #[must_use]
     pub fn next_layout(self, map: &ClusterMap) -> u32 {
         let number = map.groups.iter().map(|group| (group.layout & !WARM_LAYOUT) + 1).max().unwrap_or(1);
         if self == Self::Warm { number | WARM_LAYOUT } else { number }
@@ -51,7 +50,6 @@ impl std::str::FromStr for DriveClass {
 
 impl PlacementGroup {
     /// The class of its drives.
-    #[must_use]
     pub fn class(&self) -> DriveClass {
         if self.layout & WARM_LAYOUT == 0 { DriveClass::Hot } else { DriveClass::Warm }
     }
@@ -64,31 +62,26 @@ impl ClusterMap {
     }
 
     /// Whether there is a warm drive.
-    #[must_use]
     pub fn has_warm_drives(&self) -> bool {
         self.drives_of(DriveClass::Warm).next().is_some()
     }
 
     /// A drive's class; hot if the drive is unknown.
-    #[must_use]
     pub fn drive_class(&self, id: DriveId) -> DriveClass {
         self.drive(id).map_or(DriveClass::Hot, |drive| drive.class)
     }
 
     /// The class of a stripe's drives; hot if its group is unknown.
-    #[must_use]
     pub fn stripe_class(&self, stripe: StripeId) -> DriveClass {
         self.group(stripe.pg()).map_or(DriveClass::Hot, PlacementGroup::class)
     }
 
     /// The class of the drives that have an extent's data, if any do.
-    #[must_use]
     pub fn extent_class(&self, extent: &Extent) -> Option<DriveClass> {
         extent.location.stripe().map(|at| self.stripe_class(at.stripe))
     }
 
     /// Whether a warm group is being given up, because all its drives are draining or have been removed.
-    #[must_use]
     pub fn is_retiring(&self, group: &PlacementGroup) -> bool {
         group.class() == DriveClass::Warm && group.drives.iter().all(|id| self.drive(*id).is_none_or(|it| it.draining))
     }

@@ -54,7 +54,6 @@ pub type BlockHash = [u8; 32];
 /// Where a block was once stored. It holds no reference, so its stripes may be dead.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Hint {
-    /// The block.
     pub hash: BlockHash,
     /// Its parts in order, with offsets from its start.
     pub extents: Vec<Extent>,
@@ -73,7 +72,6 @@ impl Hint {
 /// A stripe, as an extent describes it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub struct StripeShape {
-    /// The stripe.
     pub stripe: StripeId,
     /// Its erasure code.
     pub geometry: Geometry,

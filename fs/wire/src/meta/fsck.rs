@@ -31,7 +31,6 @@ impl Part {
     pub const ALL: Self = Self { number: 0, of: 1 };
 
     /// Whether an inode or stripe number belongs to this slice.
-    #[must_use]
     pub fn has(self, number: u64) -> bool {
         // Mix the bits so that consecutive numbers go to different slices, whatever their low bits encode.
         let mixed = (number ^ (number >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
@@ -39,7 +38,6 @@ impl Part {
     }
 
     /// Whether this is the first slice, which also covers shard-wide state.
-    #[must_use]
     pub fn is_first(self) -> bool {
         self.number == 0
     }
@@ -243,7 +241,6 @@ pub struct InodeFacts {
     pub kind: FileKind,
     /// Its recorded link count.
     pub nlink: u32,
-    /// Its version.
     pub version: u64,
     /// For a directory, its recorded parent. For other inodes, the directory in which they were created.
     pub parent: InodeId,
@@ -271,7 +268,6 @@ pub enum SplitOf {
     },
     /// The inode is one of the other partitions.
     Part {
-        /// The directory.
         dir: InodeId,
         /// Index of the partition.
         index: u16,
@@ -283,9 +279,7 @@ pub enum SplitOf {
 /// The fields of a directory entry that fsck compares across shards.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub struct NameFacts {
-    /// The directory.
     pub dir: InodeId,
-    /// The name.
     pub name: Bytes,
     /// The inode that the entry points to.
     pub ino: InodeId,
@@ -296,7 +290,6 @@ pub struct NameFacts {
 /// A lock that a cross-shard transaction holds.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub struct FsckHold {
-    /// The filesystem.
     pub fs: FsId,
     /// The locked object.
     pub what: Held,
@@ -308,12 +301,7 @@ pub struct FsckHold {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub enum Held {
     /// A name in a directory.
-    Name {
-        /// The directory.
-        dir: InodeId,
-        /// The name.
-        name: Bytes,
-    },
+    Name { dir: InodeId, name: Bytes },
     /// A directory that is being removed.
     Directory {
         /// The directory.

@@ -106,7 +106,6 @@ impl MutateOp {
     }
 
     /// The entry that the mutation removes or replaces, if it is of such a kind.
-    #[must_use]
     pub fn victim(&self) -> Option<(InodeId, &[u8])> {
         match self {
             Self::Unlink { parent, name } | Self::Rmdir { parent, name, .. } => Some((*parent, name)),

@@ -18,7 +18,6 @@ pub enum MutateOp {
     Create {
         /// The directory.
         parent: InodeId,
-        /// The name.
         name: Bytes,
         /// The type of inode to create.
         node: NewNode,
@@ -37,7 +36,6 @@ pub enum MutateOp {
     Mkdir {
         /// The parent directory.
         parent: InodeId,
-        /// The name.
         name: Bytes,
         /// Permission bits.
         mode: NewMode,
@@ -46,14 +44,12 @@ pub enum MutateOp {
     Unlink {
         /// The directory.
         parent: InodeId,
-        /// The name.
         name: Bytes,
     },
     /// Remove an empty directory.
     Rmdir {
         /// The parent directory.
         parent: InodeId,
-        /// The name.
         name: Bytes,
         /// The inode that the client expects at this name, as for [`Self::Rename`].
         expected: Vec<InodeId>,
@@ -62,11 +58,9 @@ pub enum MutateOp {
     Rename {
         /// The source directory.
         parent: InodeId,
-        /// The name.
         name: Bytes,
         /// The destination directory.
         new_parent: InodeId,
-        /// The new name.
         new_name: Bytes,
         /// How to treat an existing destination.
         how: RenameHow,
@@ -77,7 +71,6 @@ pub enum MutateOp {
     },
     /// Create a hard link. Sent to the shard of `parent`.
     Link {
-        /// The file.
         ino: InodeId,
         /// The directory of the new name.
         parent: InodeId,
@@ -86,25 +79,21 @@ pub enum MutateOp {
     },
     /// Change attributes.
     SetAttr {
-        /// The inode.
         ino: InodeId,
         /// What to change.
         set: SetAttr,
     },
     /// Set an extended attribute.
     SetXattr {
-        /// The inode.
         ino: InodeId,
         /// Its full name.
         name: Bytes,
-        /// Its value.
         value: Bytes,
         /// Whether it must, or must not, exist already.
         when: XattrWhen,
     },
     /// Remove an extended attribute.
     RemoveXattr {
-        /// The inode.
         ino: InodeId,
         /// Its full name.
         name: Bytes,
@@ -118,7 +107,6 @@ pub enum MutateOp {
     },
     /// Map ranges of a file to new extents, replacing the previous ones.
     Commit {
-        /// The file.
         ino: InodeId,
         /// New extents, in order, not overlapping.
         extents: Vec<Extent>,
@@ -137,7 +125,6 @@ pub enum MutateOp {
     /// Replace extents of a file with others that hold the same data, if the current extents are the expected ones.
     /// Used by recall (cold to hot) and evict (hot to cold). Fails with `Errno::Again` if the extents have changed.
     Exchange {
-        /// The file.
         ino: InodeId,
         /// The extents that the file must still have, in order.
         expect: Vec<Extent>,
@@ -149,10 +136,7 @@ pub enum MutateOp {
         xattr: Option<(Bytes, Bytes)>,
     },
     /// End a session: drop its stored replies, its open files and its uncommitted stripes.
-    EndSession {
-        /// The session.
-        session: SessionId,
-    },
+    EndSession { session: SessionId },
     /// Create an unnamed file (`O_TMPFILE`), open for writing by the session. The last `Close` removes it, unless it
     /// has been linked by then.
     Tmpfile {
@@ -166,9 +150,7 @@ pub enum MutateOp {
     /// Zero a range of a file, or only extend the file. This cannot reserve space, because data is never overwritten in
     /// place.
     Fallocate {
-        /// The file.
         ino: InodeId,
-        /// The range.
         range: ByteRange,
         /// Whether to turn the range into a hole.
         zero: bool,
@@ -195,7 +177,6 @@ pub enum MutateOp {
     /// Record a read of a file. Sets the access time to `at` if it is older than the last change or than a day
     /// (`relatime`), and the file has not changed since `at`.
     Accessed {
-        /// The file.
         ino: InodeId,
         /// When it was read.
         at: Timestamp,
@@ -268,9 +249,7 @@ pub enum MutateOp {
     },
     /// [`MutateOp::Fallocate`] that also reserves space for the holes in the range.
     Reserve {
-        /// The file.
         ino: InodeId,
-        /// The range.
         range: ByteRange,
         /// Whether to zero the range.
         zero: bool,
@@ -297,7 +276,6 @@ pub enum MutateOp {
     AllocateTaggedStripes {
         /// How many.
         count: u32,
-        /// Their lifetime class.
         class: LifetimeClass,
     },
     /// A step of deduplication.
@@ -329,7 +307,6 @@ pub struct TreeEntry {
     pub below: Option<u32>,
     /// Who creates it.
     pub cred: Cred,
-    /// Its name.
     pub name: Bytes,
     /// Its permission bits.
     pub mode: u16,
@@ -339,13 +316,11 @@ pub struct TreeEntry {
 
 impl TreeEntry {
     /// A directory of root's at the top of the tree.
-    #[must_use]
     pub fn directory(name: &str, mode: u16) -> Self {
         Self { below: None, cred: Cred::ROOT, name: Bytes::copy_from_slice(name.as_bytes()), mode, node: None }
     }
 
     /// Another kind of inode of root's, in the directory with the index `below`.
-    #[must_use]
     pub fn leaf(below: u32, name: &str, mode: u16, node: NewNode) -> Self {
         Self { below: Some(below), node: Some(node), ..Self::directory(name, mode) }
     }
@@ -367,7 +342,6 @@ pub struct NewFile {
 /// The exchange of one file. The fields mean the same as in [`MutateOp::Exchange`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FileExchange {
-    /// The file.
     pub ino: InodeId,
     /// The extents that the file must still have, in order.
     pub expect: Vec<Extent>,
@@ -393,7 +367,6 @@ pub struct SharedBytes {
 impl SharedBytes {
     /// Takes the extents of `map` within `from` and shifts them to `offset` in the file `ino`. If there are too many
     /// extents, the result covers only a prefix of the range.
-    #[must_use]
     pub fn of(map: &[Extent], from: ByteRange, (ino, offset): (InodeId, u64), drop_privileges: bool) -> Self {
         let moved = |part: Extent| Extent {
             range: ByteRange::new(offset.saturating_add(part.range.offset - from.offset), part.range.len),
@@ -418,7 +391,6 @@ impl SharedBytes {
 /// One file of a batched commit. The fields mean the same as in [`MutateOp::Commit`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FileBytes {
-    /// The file.
     pub ino: InodeId,
     /// New extents, in order, not overlapping.
     pub extents: Vec<Extent>,
@@ -479,9 +451,7 @@ pub enum NewNode {
 /// Owner, times and content of an imported file.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct NewContent {
-    /// Owner.
     pub uid: u32,
-    /// Group.
     pub gid: u32,
     /// Modification time.
     pub mtime: Timestamp,
@@ -498,9 +468,7 @@ pub struct NewContent {
 pub struct SetAttr {
     /// Permission bits.
     pub mode: Option<u16>,
-    /// Owner.
     pub uid: Option<u32>,
-    /// Group.
     pub gid: Option<u32>,
     /// Size: truncates, or grows with a hole.
     pub size: Option<u64>,

@@ -29,7 +29,6 @@ pub struct PeerStep {
     pub step: u32,
     /// The source has received all replies for its transactions below this number.
     pub forget_below: u64,
-    /// The filesystem.
     pub fs: FsId,
     /// The session that originated the operation.
     pub author: SessionId,
@@ -55,7 +54,6 @@ pub struct Loan {
 
 impl Loan {
     /// The owning shard and the referencing shard, in that order.
-    #[must_use]
     pub fn shards(&self) -> [ShardId; 2] {
         [self.stripe.shard(), self.txn.source]
     }
@@ -91,7 +89,6 @@ pub struct Look {
 pub struct NewName {
     /// The destination directory, or a partition of it.
     pub parent: InodeId,
-    /// The name.
     pub name: Bytes,
     /// The inode being renamed.
     pub ino: InodeId,
@@ -118,15 +115,11 @@ pub enum PeerAction {
     MakeDirectory {
         /// Its number, chosen by the source.
         ino: InodeId,
-        /// Its parent.
         parent: InodeId,
         /// Final permission bits, and [`forebay_types::frozen::MODE_BIT`].
         mode: u16,
-        /// Owner.
         uid: u32,
-        /// Group.
         gid: u32,
-        /// Lifetime class.
         class: LifetimeClass,
         /// Its access ACL, if the mode bits cannot express it.
         acl: Option<Box<Acl>>,
@@ -149,7 +142,6 @@ pub enum PeerAction {
     },
     /// Increment a file's link count. Returns its attributes.
     AddLink {
-        /// The file.
         ino: InodeId,
         /// The quota directory of the new entry's parent. The file must have the same one, or the step fails with
         /// `CrossDevice`.
@@ -158,7 +150,6 @@ pub enum PeerAction {
     /// Decrement a file's link count, or remove a dying directory. An inode without links is deleted once it is no
     /// longer open.
     DropLink {
-        /// The inode.
         ino: InodeId,
         /// If set, fail with `NotPermitted` unless this user owns the inode, because its parent directory is sticky.
         owner: Option<u32>,
@@ -172,9 +163,7 @@ pub enum PeerAction {
     InsertName {
         /// The directory.
         parent: InodeId,
-        /// The name.
         name: Bytes,
-        /// The inode.
         ino: InodeId,
         /// Its file type.
         kind: FileKind,
@@ -201,14 +190,12 @@ pub enum PeerAction {
     ReleaseName {
         /// The directory.
         parent: InodeId,
-        /// The name.
         name: Bytes,
     },
     /// Create a partition of a directory that is being split.
     MakePart {
         /// Its number, chosen by the source.
         ino: InodeId,
-        /// The directory.
         dir: InodeId,
         /// Index of the partition.
         index: u16,
@@ -228,10 +215,7 @@ pub enum PeerAction {
     },
     /// Lock the next window of entries that will move from a directory to its partitions. Sent to the directory's own
     /// shard. If another transaction has locked one of the entries, the step does nothing and is retried.
-    TakeNames {
-        /// The directory.
-        dir: InodeId,
-    },
+    TakeNames { dir: InodeId },
     /// Copy entries into a partition. No client looks for them there until the directory records the move.
     GiveNames {
         /// The partition.
@@ -253,7 +237,6 @@ pub enum PeerAction {
     PlaceName(Box<NewName>),
     /// Update the change time of a renamed inode. Does nothing if the inode no longer exists.
     Moved {
-        /// The inode.
         ino: InodeId,
         /// Its file type.
         kind: FileKind,

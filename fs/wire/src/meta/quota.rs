@@ -20,16 +20,13 @@ pub struct Allowance {
 /// A shard's budget for one owner. `None` means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct Budget {
-    /// Bytes.
     pub bytes: Option<Allowance>,
-    /// Inodes.
     pub inodes: Option<Allowance>,
 }
 
 /// A quota as stored by shard 0.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct QuotaState {
-    /// The owner.
     pub owner: Owner,
     /// The limits; `None` if the quota was removed and some shards still have budgets for it.
     pub quota: Option<Quota>,
@@ -56,7 +53,6 @@ pub struct OwnerUsage {
 pub enum QuotaChange {
     /// Set or replace an owner's quota. Sent to shard 0.
     Set {
-        /// The owner.
         owner: Owner,
         /// The limits.
         quota: Quota,
@@ -67,26 +63,18 @@ pub enum QuotaChange {
         owner: Owner,
     },
     /// Remove an owner's quota. Sent to shard 0.
-    Unset {
-        /// The owner.
-        owner: Owner,
-    },
+    Unset { owner: Owner },
     /// Record when an owner exceeded its soft limits. Sent to shard 0.
     Over {
-        /// The owner.
         owner: Owner,
         /// When each limit was exceeded.
         over: OverSince,
     },
     /// Delete the record of a removed quota, once no shard has a budget for it. Sent to shard 0.
-    Forget {
-        /// The owner.
-        owner: Owner,
-    },
+    Forget { owner: Owner },
     /// Set this shard's budget for an owner. Fails with [`Errno::Again`](forebay_types::Errno::Again) if the budget has
     /// changed since `after`.
     Share {
-        /// The owner.
         owner: Owner,
         /// Sequence number of the budget that this replaces; 0 if there was none.
         after: u64,
@@ -96,7 +84,6 @@ pub enum QuotaChange {
     /// Charge an inode to another quota directory. Does nothing if it is already charged to `to`, and fails with
     /// [`Errno::Exists`](forebay_types::Errno::Exists) if it is charged to neither `from` nor `to`.
     Assign {
-        /// The inode.
         ino: InodeId,
         /// Its current quota directory, if any.
         from: Option<InodeId>,

@@ -16,17 +16,12 @@ pub enum ReadOp {
     Lookup {
         /// The directory.
         parent: InodeId,
-        /// The name.
         name: Bytes,
     },
     /// Attributes of an inode.
-    GetAttr {
-        /// The inode.
-        ino: InodeId,
-    },
+    GetAttr { ino: InodeId },
     /// List an unsplit directory. Fails with [`MetaError::Split`] if it is split.
     ReadDir {
-        /// The directory.
         dir: InodeId,
         /// Entries after this cookie; 0 for all.
         after: u64,
@@ -42,16 +37,12 @@ pub enum ReadOp {
     },
     /// Value of an extended attribute.
     GetXattr {
-        /// The inode.
         ino: InodeId,
         /// Its full name, as in `user.mime_type`.
         name: Bytes,
     },
     /// Names of extended attributes.
-    ListXattr {
-        /// The inode.
-        ino: InodeId,
-    },
+    ListXattr { ino: InodeId },
     /// Check permission and record that the session has the file open, until `Close` or the end of the session. An
     /// unlinked file survives that long. One `Close` ends any number of opens, so the client must count them.
     ///
@@ -61,7 +52,6 @@ pub enum ReadOp {
     /// A read-only open of a file with few extents returns all of them in
     /// [`MetaReply::Extents`](super::MetaReply::Extents). Any other open returns the attributes.
     Open {
-        /// The file.
         ino: InodeId,
         /// Whether to open for reading.
         read: bool,
@@ -72,16 +62,13 @@ pub enum ReadOp {
     },
     /// Record that the session has closed the file. A delayed close does not end an open with a higher sequence number.
     Close {
-        /// The file.
         ino: InodeId,
         /// Sequence number, higher than that of any earlier open or close of the session.
         turn: u64,
     },
     /// Get the extents in a range of a file.
     Extents {
-        /// The file.
         ino: InodeId,
-        /// The range.
         range: ByteRange,
         /// Whether the data will be cached regardless, as in the kernel's page cache. If so, the shard waits until it
         /// can grant a lease, even on a contended file.
@@ -106,7 +93,6 @@ pub enum ReadOp {
     /// Request an exclusive lease on a file, for write-back. Returns the file's attributes whether or not the lease is
     /// granted.
     Exclusive {
-        /// The file.
         ino: InodeId,
         /// Whether the write requires the lease. If so, it is granted even if the file is contended.
         must: bool,
@@ -115,7 +101,6 @@ pub enum ReadOp {
     /// directory locally and sends its operations with [`MutateOp::Logged`]. Returns [`MetaReply::Delegated`], or
     /// `Errno::Again` if the directory is contended or too large for a client to hold.
     Delegate {
-        /// The directory.
         dir: InodeId,
         /// What the session still has cached from an earlier delegation of the directory, if anything.
         known: Option<CachedEntries>,
@@ -133,10 +118,7 @@ pub enum ReadOp {
         owners: Vec<Owner>,
     },
     /// Get the quota directory that an inode is charged to. Returns [`MetaReply::QuotaDir`].
-    QuotaDir {
-        /// The inode.
-        ino: InodeId,
-    },
+    QuotaDir { ino: InodeId },
     /// List the owners that have usage in this shard, in order. Returns [`MetaReply::Owners`].
     Owners {
         /// Resume after this owner; `None` starts at the beginning.
@@ -153,10 +135,7 @@ pub enum ReadOp {
         inodes: Vec<InodeId>,
     },
     /// Get a directory's partition layout. Returns [`MetaReply::Layout`], or [`MetaReply::Done`] if it is not split.
-    Layout {
-        /// The directory.
-        dir: InodeId,
-    },
+    Layout { dir: InodeId },
     /// List one partition of a split directory, by the partition's own cookies. The directory itself is the first
     /// partition and the only one with `.` and `..`. It accepts this request even if it is not split.
     ReadPart {
@@ -186,7 +165,6 @@ pub enum ReadOp {
     /// A session sends one at a time. The shard closes the files that the previous request opened, unless `heard`
     /// acknowledges its reply.
     OpenNext {
-        /// The directory.
         dir: InodeId,
         /// The entry to start after.
         after: Bytes,
@@ -217,7 +195,6 @@ pub enum ReadOp {
     /// Check whether a user may move a directory. Returns [`MetaReply::Done`], or `Again` if the directory's inode does
     /// not reflect its previous move yet.
     Movable {
-        /// The move.
         of: DirMove,
         /// The user to check. Without write permission on the directory, the check fails with `Access`.
         cred: Cred,
@@ -233,14 +210,12 @@ pub enum ReadOp {
     FrozenLookup {
         /// The directory.
         parent: InodeId,
-        /// The name.
         name: Bytes,
     },
     /// Request a lease that allows buffering a write. If several sessions write the file, returns
     /// [`MetaReply::Ranges`]; otherwise this is [`Self::Exclusive`] without `must`. Either way, other sessions' earlier
     /// writes to `range` are committed before the reply.
     WriteLease {
-        /// The file.
         ino: InodeId,
         /// The bytes to write.
         range: ByteRange,
@@ -250,10 +225,7 @@ pub enum ReadOp {
     },
     /// Get a file's lifetime class without waiting for any lease. Returns [`MetaReply::Extents`] for an empty range.
     /// Its attributes may lack buffered writes.
-    Class {
-        /// The file.
-        ino: InodeId,
-    },
+    Class { ino: InodeId },
     /// A read about snapshots. Only for the superuser.
     Snapshot(super::SnapshotRead),
     /// [`Self::GetAttr`] of a directory or partition that also requests a lease on its
@@ -278,7 +250,6 @@ pub enum ReadOp {
     Dedup(super::dedup::DedupRead),
     /// Get how a write is charged, without waiting for any lease. Returns [`MetaReply::Charge`].
     Charge {
-        /// The inode.
         ino: InodeId,
         /// The bytes to write.
         range: ByteRange,
@@ -331,7 +302,6 @@ pub struct LocksHeld {
 /// An exclusive lease that a session reclaims from a new leader.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct LeaseReclaim {
-    /// The file.
     pub ino: InodeId,
     /// The inode version that the session has cached; 0 for none, and [`Self::RANGES`] for a range lease.
     pub version: u64,
@@ -344,7 +314,6 @@ impl LeaseReclaim {
     pub const RANGES: u64 = u64::MAX;
 
     /// Whether this reclaims a range lease instead of the exclusive lease.
-    #[must_use]
     pub fn is_for_ranges(&self) -> bool {
         self.version == Self::RANGES
     }
@@ -353,7 +322,6 @@ impl LeaseReclaim {
 /// An inode that a session has open.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct OpenInode {
-    /// The inode.
     pub ino: InodeId,
     /// Whether it is open for writing.
     pub write: bool,

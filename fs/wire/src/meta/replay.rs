@@ -51,7 +51,6 @@ pub enum Overlap {
 
 impl ReplayedOp {
     /// An operation that no leader has checked yet.
-    #[must_use]
     pub fn new(logged: LoggedOp, named: Named) -> Self {
         Self { logged, named, overlap: Overlap::None }
     }

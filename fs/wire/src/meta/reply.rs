@@ -17,7 +17,6 @@ use super::{FsckReply, Layout, OwnerUsage, QuotaState};
 pub enum MetaReply {
     /// An entry was found or created.
     Entry {
-        /// The inode.
         ino: InodeId,
         /// Its file type.
         kind: FileKind,
@@ -153,7 +152,6 @@ pub enum MetaReply {
     Frozen(Vec<FrozenInode>),
     /// The answer to [`ReadOp::WriteLease`] for a file that several sessions write.
     Ranges {
-        /// The file.
         ino: InodeId,
         /// Bytes that the session may buffer writes to. If there are none, it must write through.
         ranges: Vec<ByteRange>,
@@ -188,7 +186,6 @@ pub enum MetaReply {
 /// A directory of a delegated subtree.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct DelegatedDirectory {
-    /// The directory.
     pub dir: InodeId,
     /// Its state.
     pub delegated: Delegated,
@@ -199,9 +196,7 @@ pub struct DelegatedDirectory {
 /// An entry of a listing by name.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SortedEntry {
-    /// Its name.
     pub name: Bytes,
-    /// Its inode.
     pub ino: InodeId,
     /// Its file type.
     pub kind: FileKind,
@@ -214,7 +209,6 @@ pub struct SortedEntry {
 /// A live stripe, for a host that verifies its chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct LiveStripe {
-    /// The stripe.
     pub stripe: StripeId,
     /// Bytes of each chunk.
     pub chunk_bytes: u32,
@@ -231,7 +225,6 @@ pub struct OpenedFile {
     pub attr: Attr,
     /// All its extents.
     pub extents: Vec<Extent>,
-    /// Its lifetime class.
     pub class: LifetimeClass,
 }
 
@@ -258,9 +251,7 @@ pub struct Delegated {
 /// A directory entry.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct DirEntry {
-    /// Its name.
     pub name: Bytes,
-    /// Its inode.
     pub ino: InodeId,
     /// Its file type.
     pub kind: FileKind,
@@ -280,7 +271,6 @@ pub enum MetaError {
     /// The host does not lead the shard. Retry at the leader, or refetch the map.
     #[error("this host is not the leader of {shard} (map epoch {epoch})")]
     NotServed {
-        /// The shard.
         shard: ShardId,
         /// The host's map epoch.
         epoch: Epoch,
@@ -299,7 +289,6 @@ pub enum MetaError {
     /// A commit referenced a stripe without enough valid receipts.
     #[error("{stripe} has {have} durable chunks, {need} are needed")]
     NotDurable {
-        /// The stripe.
         stripe: StripeId,
         /// Valid receipts.
         have: u8,
@@ -315,17 +304,11 @@ pub enum MetaError {
     /// The session is not registered with the shard leader. Register with [`ReadOp::Register`], then retry. The call
     /// had no effect.
     #[error("the session has not registered with the new leader of {shard} yet")]
-    NotIntroduced {
-        /// The shard.
-        shard: ShardId,
-    },
+    NotIntroduced { shard: ShardId },
     /// The directory is split, and the name belongs to another partition or the operation needs all partitions; see
     /// [`ReadOp::Layout`]. The call had no effect.
     #[error("{dir} is split across shards, and the entry is in another partition")]
-    Split {
-        /// The directory.
-        dir: InodeId,
-    },
+    Split { dir: InodeId },
     /// The caller's credential does not allow the call. It had no effect.
     #[error(transparent)]
     Denied(crate::access::Denial),

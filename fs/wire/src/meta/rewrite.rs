@@ -23,18 +23,12 @@ pub enum RewriteOp {
     Allocate {
         /// The [tag](StripeId::tag) of the old stripes, which every filesystem that references them may read.
         tag: FsId,
-        /// Their lifetime class.
         class: LifetimeClass,
         /// The placement group and its code.
         group: (PgId, Geometry),
     },
     /// Make that stripe live, and pin it for the session. Refused unless all its chunks are durable.
-    Admit {
-        /// The stripe.
-        shape: StripeShape,
-        /// Its receipts.
-        receipts: Vec<Receipt>,
-    },
+    Admit { shape: StripeShape, receipts: Vec<Receipt> },
     /// Point extents at the copies of their data, in the live files and in all snapshots. An extent that lies in none of
     /// the runs stays as it is.
     Repoint {
@@ -77,7 +71,6 @@ pub struct ObjectUse {
 
 impl ObjectUse {
     /// The ranges that are in use, in order. Each extent lies within one.
-    #[must_use]
     pub fn runs(&self) -> Vec<ByteRange> {
         let mut runs: Vec<ByteRange> = self.extents.iter().map(|(_, range)| *range).collect();
         runs.sort_unstable_by_key(|run| run.offset);
@@ -92,7 +85,6 @@ impl ObjectUse {
     }
 
     /// The bytes of the object's data that are in use.
-    #[must_use]
     pub fn live_bytes(&self) -> u64 {
         self.runs().iter().map(|run| run.len).sum()
     }
@@ -101,7 +93,6 @@ impl ObjectUse {
 /// Consecutive bytes of a stripe's data.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub struct StoredRun {
-    /// The stripe.
     pub stripe: StripeId,
     /// The offset in its data.
     pub offset: u32,
@@ -111,13 +102,11 @@ pub struct StoredRun {
 
 impl StoredRun {
     /// The offset after its last byte.
-    #[must_use]
     pub fn end(self) -> u32 {
         self.offset.saturating_add(self.len)
     }
 
     /// Whether all of `other` lies within it.
-    #[must_use]
     pub fn contains(self, other: Self) -> bool {
         self.stripe == other.stripe && self.offset <= other.offset && other.end() <= self.end()
     }
@@ -126,7 +115,6 @@ impl StoredRun {
 /// A run and its copy.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct MovedRun {
-    /// The run.
     pub from: StoredRun,
     /// Where the copy begins.
     pub to: StripeRef,
@@ -135,9 +123,7 @@ pub struct MovedRun {
 /// An extent of a file, or a version of one, whose data is in a stripe.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Reference {
-    /// The filesystem.
     pub fs: FsId,
-    /// The file.
     pub ino: InodeId,
     /// The extent's offset in the file.
     pub offset: u64,

@@ -141,7 +141,6 @@ pub enum SnapshotReply {
 /// Bytes of extent versions that only one snapshot sees.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct HeldSpace {
-    /// The snapshot.
     pub snapshot: FsId,
     /// The stripe that has the bytes; `None` for inline data.
     pub stripe: Option<StripeId>,

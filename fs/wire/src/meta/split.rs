@@ -19,7 +19,6 @@ pub const PARTS_MAX: u16 = 1 << 10;
 
 /// The index of the partition that a name belongs to. Uses FNV-1a with a final mix, because names often differ in only
 /// a few digits.
-#[must_use]
 pub fn part_of(name: &[u8], parts: usize) -> usize {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     for byte in name {
@@ -31,14 +30,12 @@ pub fn part_of(name: &[u8], parts: usize) -> usize {
 }
 
 /// Converts a partition's cookie to a cookie in the listing of the whole directory.
-#[must_use]
 pub fn cookie_in_whole(part: usize, cookie: u64) -> u64 {
     if cookie < FIRST_PART_COOKIE { cookie } else { (part as u64) << COOKIE_BITS | cookie }
 }
 
 /// The inverse of [`cookie_in_whole`]: returns the partition (0 for a cookie that the directory assigned) and its
 /// cookie.
-#[must_use]
 pub fn place_in_part(cookie: u64) -> (usize, u64) {
     ((cookie >> COOKIE_BITS) as usize, cookie & ((1 << COOKIE_BITS) - 1))
 }
@@ -57,7 +54,6 @@ pub struct Layout {
 
 impl Layout {
     /// The index of the partition that currently holds this name, if the name exists.
-    #[must_use]
     pub fn part_of(&self, name: &[u8]) -> usize {
         let moved = self.until.as_ref().is_none_or(|until| name < until);
         if moved { part_of(name, self.parts.len()) } else { 0 }
@@ -71,11 +67,8 @@ pub struct PartFacts {
     pub version: u64,
     /// Permission bits, and [`forebay_types::frozen::MODE_BIT`].
     pub mode: u16,
-    /// Owner.
     pub uid: u32,
-    /// Group.
     pub gid: u32,
-    /// Lifetime class.
     pub class: LifetimeClass,
     /// The access ACL, if the mode bits cannot express it.
     pub acl: Option<Box<Acl>>,
@@ -88,7 +81,6 @@ pub struct PartFacts {
 /// A directory entry that moves to a partition.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct MovedName {
-    /// The name.
     pub name: Bytes,
     /// The inode that it points to.
     pub ino: InodeId,

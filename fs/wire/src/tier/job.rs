@@ -24,7 +24,6 @@ pub enum JobTask {
 
 impl JobTask {
     /// The filesystem and the tier that it uses.
-    #[must_use]
     pub fn place(&self) -> (FsId, TierId) {
         match self {
             Self::Copy(delivery) | Self::Save { delivery, .. } => (delivery.fs, delivery.tier),
@@ -57,7 +56,6 @@ impl Generation {
     pub const DIFFERS: &str = "differs from its hash";
 
     /// The prefix of a generation below that of its checkpoint.
-    #[must_use]
     pub fn prefix(checkpoint: &str, number: u64) -> String {
         format!("{}/gen-{number:06}/", checkpoint.trim_end_matches('/')).trim_start_matches('/').to_owned()
     }

@@ -11,11 +11,9 @@ use super::TierUser;
 /// An import that may follow symlinks out of its source. The other fields are those of [`super::TaskSpec::Import`].
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Staging {
-    /// The filesystem.
     pub fs: FsId,
     /// The directory.
     pub into: InodeId,
-    /// The tier.
     pub tier: TierId,
     /// Key prefix below the tier's root, or the key of one object.
     pub prefix: String,
@@ -49,7 +47,6 @@ pub struct LinkScope {
 
 impl LinkScope {
     /// Whether the rules allow `url` and everything below it.
-    #[must_use]
     pub fn allows(&self, url: &str) -> bool {
         let directory = format!("{}/", url.strip_suffix('/').unwrap_or(url));
         let is_granted = |place: &str| self.granted.iter().any(|grant| place.starts_with(grant.as_str()));
@@ -108,7 +105,6 @@ impl LeftOut {
     }
 
     /// Returns how many entries of a list have this reason.
-    #[must_use]
     pub fn count_of(all: &[Self], reason: LeftOutReason) -> u64 {
         all.iter().filter(|known| known.reason == reason).map(|known| known.count).sum()
     }

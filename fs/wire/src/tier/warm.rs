@@ -24,7 +24,6 @@ pub enum WarmStep {
 pub struct DataMove {
     /// The shard that has allocated the stripes.
     pub shard: ShardId,
-    /// The filesystem.
     pub fs: FsId,
     /// Where the data goes.
     pub to: DriveClass,

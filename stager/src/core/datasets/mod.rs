@@ -77,11 +77,9 @@ pub enum DatasetAction {
     Probe(Source),
     /// Start or join a task and poll it until it ends.
     Run {
-        /// The task's id.
         task: TaskId,
         /// What to do.
         step: Step,
-        /// The dataset.
         dataset: Box<Dataset>,
         /// For a recall: datasets that may already hold some of its objects.
         donors: Vec<Donor>,

@@ -12,9 +12,7 @@ use crate::core::ids::{Millis, dataset_id};
 /// A selection of a source, and the user who reads it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct Source {
-    /// User.
     pub uid: u32,
-    /// Group.
     pub gid: u32,
     /// The URI, with substitutions expanded.
     pub uri: String,
@@ -26,13 +24,11 @@ pub struct Source {
 
 impl Source {
     /// Returns an id that all versions of this user's selection have in common.
-    #[must_use]
     pub fn id(&self) -> Uuid {
         self.version_id("")
     }
 
     /// Returns the id of the dataset that holds one version.
-    #[must_use]
     pub fn version_id(&self, pin: &str) -> Uuid {
         dataset_id(self.uid, &self.uri, &self.include, &self.exclude, pin)
     }
@@ -158,13 +154,11 @@ impl Dataset {
     }
 
     /// Returns its size, which is 0 until it is imported.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.imported.map_or(0, |(_, bytes)| bytes)
     }
 
     /// Returns the problem that stops it until its user tries again.
-    #[must_use]
     pub fn refusal(&self) -> Option<&Problem> {
         self.problem.as_ref().filter(|problem| problem.class == FaultClass::User)
     }
@@ -211,7 +205,6 @@ pub enum Entry {
 
 impl Entry {
     /// Returns the key of the entry.
-    #[must_use]
     pub fn target(&self) -> Target {
         match self {
             Self::Dataset(dataset) => Target::Dataset(dataset.id),

@@ -49,7 +49,6 @@ impl Space {
 }
 
 /// Returns the problem of a request that can never fit below the high watermark.
-#[must_use]
 pub fn too_large(bytes: u64, space: Space, high_percent: u8) -> Option<Problem> {
     let limit = space.percent(high_percent);
     let text = format!("{} is requested, but the hot tier can hold only {}", short_size(bytes), short_size(limit));

@@ -19,13 +19,11 @@ const ENDING_WAIT_MS: Millis = 60_000;
 
 impl SlurmJob {
     /// Returns a job's own comment if it ends with a note of `job_submit.lua`. No other comment is kept.
-    #[must_use]
     pub fn noted(comment: String) -> String {
         if comment.ends_with(USER_HELD) || comment.ends_with(USER_RELEASED) { comment } else { String::new() }
     }
 
     /// Adds the dependencies that Slurm may have forgotten, and that `job_submit.lua` has noted in the job's comment.
-    #[must_use]
     pub fn with_noted_parents(dependency: &str, comment: &str) -> String {
         let ids = comment.strip_prefix("[forebay afterok:").and_then(|rest| Some(rest.split_once(']')?.0));
         match ids.filter(|ids| ids.split(':').all(|id| id.parse::<u32>().is_ok())) {
@@ -43,7 +41,6 @@ impl SlurmJob {
     }
 
     /// Whether its user has held it while the stager held it too.
-    #[must_use]
     pub fn held_by_user(&self) -> bool {
         self.held && self.comment.ends_with(USER_HELD)
     }
@@ -130,7 +127,6 @@ impl Core {
     }
 
     /// Whether Slurm's burst buffer plugin may end a job's stage-in or stage-out. Parked outputs end a stage-out.
-    #[must_use]
     pub fn is_gate_open(&self, job: u32, until: WaitFor, now: Millis) -> bool {
         let Some(record) = self.find(job).filter(|record| record.options.burst_buffer) else { return true };
         match (until, record.stage) {

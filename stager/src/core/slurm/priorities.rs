@@ -60,7 +60,6 @@ impl Priorities {
 
     /// Reads the output of `scontrol show config`, of `scontrol -o show partition`, and of `sacctmgr -nP show qos` with
     /// [`Self::QOS_FORMAT`].
-    #[must_use]
     pub fn parse(config: &str, partitions: &str, qos: &str) -> Self {
         let setting = |name: &str| {
             config

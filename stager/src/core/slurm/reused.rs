@@ -18,7 +18,6 @@ impl Record {
     }
 
     /// Name of the view below `/job`.
-    #[must_use]
     pub fn view_name(&self) -> String {
         if self.view.aside { self.name_aside() } else { self.key.job.to_string() }
     }

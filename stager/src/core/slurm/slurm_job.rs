@@ -19,7 +19,6 @@ pub struct SlurmJob {
     pub array_pending: String,
     /// For a component of a heterogeneous job other than the first: the leader's id.
     pub het_leader: Option<u32>,
-    /// State.
     pub state: SlurmState,
     /// For a completing job: its final state, if Slurm's list shows it.
     #[serde(default)]
@@ -34,7 +33,6 @@ pub struct SlurmJob {
     pub name: String,
     /// Working directory.
     pub work_dir: String,
-    /// Admin comment.
     pub admin_comment: String,
     /// The job's own comment, if it ends with a note of its user's hold or release.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -80,7 +78,6 @@ impl SlurmJob {
     pub const STAGE_OUT: &str = "STAGE_OUT";
 
     /// Whether a dependency keeps it from starting.
-    #[must_use]
     pub fn awaits_dependency(&self) -> bool {
         self.dependency.contains("(unfulfilled)") || self.dependency.contains("(failed)")
     }
@@ -103,7 +100,6 @@ impl SlurmJob {
 
     /// Whether it has a hold that the stager must not lift: `scontrol hold` by an operator, `scontrol requeuehold`, or
     /// Slurm's own after too many requeues. The stager's holds are all `JobHeldUser`.
-    #[must_use]
     pub fn held_by_admin(&self) -> bool {
         let has_reason = |reasons: [&str; 2]| reasons.iter().any(|reason| self.reason.starts_with(reason));
         // Slurm lets the job's user lift the hold of `scontrol requeuehold`.
@@ -112,7 +108,6 @@ impl SlurmJob {
     }
 
     /// Whether the attempt is completing or has ended.
-    #[must_use]
     pub fn leaves_its_nodes(&self) -> bool {
         self.state == SlurmState::Completing || self.state.ending().is_some()
     }
@@ -148,7 +143,6 @@ pub enum SlurmState {
 
 impl SlurmState {
     /// Parses one of Slurm's state names; `None` if it is unknown.
-    #[must_use]
     pub fn from_word(word: &str) -> Option<Self> {
         Some(match word {
             "PENDING" | "REQUEUED" | "REQUEUE_FED" | "REQUEUE_HOLD" | "SPECIAL_EXIT" | "RESV_DEL_HOLD"
@@ -168,7 +162,6 @@ impl SlurmState {
     }
 
     /// Returns Slurm's name for the state.
-    #[must_use]
     pub fn word(self) -> &'static str {
         match self {
             Self::Pending => "PENDING",
@@ -186,7 +179,6 @@ impl SlurmState {
     }
 
     /// Returns how the job ended, or `None` if it has not ended.
-    #[must_use]
     pub fn ending(self) -> Option<Ending> {
         match self {
             Self::Completed => Some(Ending::Success),
@@ -198,7 +190,6 @@ impl SlurmState {
     }
 
     /// Whether it holds nodes now.
-    #[must_use]
     pub fn on_nodes(self) -> bool {
         matches!(self, Self::Configuring | Self::Running | Self::Suspended | Self::Completing)
     }

@@ -73,7 +73,6 @@ impl Core {
     }
 
     /// Returns the bytes per second at which the known jobs' inputs were recalled, if any were.
-    #[must_use]
     pub fn recall_rate(&self) -> Option<u64> {
         use forebay_control::stager::JobPhase::{Ready, Staging};
         let (mut bytes, mut elapsed_ms) = (0_u128, 0_u128);

@@ -20,7 +20,6 @@ use crate::core::user::status::totals;
 pub const MAX_CHARS: usize = 200;
 
 /// Formats a timestamp as local time of day, `HH:MM`.
-#[must_use]
 pub fn clock(at: Millis, policy: &Policy) -> String {
     let utc = DateTime::from_timestamp_millis(at.try_into().unwrap_or(0)).unwrap_or_default();
     let time = if policy.local_time { utc.with_timezone(&Local).time() } else { utc.time() };
@@ -213,7 +212,6 @@ pub(crate) fn shows(comment: &str, ours: &str) -> bool {
 }
 
 /// Replaces Forebay's part of a comment and keeps the parts that others wrote.
-#[must_use]
 pub fn merge(existing: &str, ours: &str) -> String {
     let (before, _, after) = split_comment(existing).unwrap_or((existing, "", ""));
     let parts = before.split(SEPARATOR).chain(after.split(SEPARATOR)).map(str::trim);

@@ -331,7 +331,6 @@ impl Record {
 }
 
 /// The warning about a link at the destination `uri` that worked only inside its job.
-#[must_use]
 pub fn dangling_link(uri: &str) -> Problem {
     user_problem(LINK, format!("a link in {uri} will dangle: its target was not delivered"), "copy the target instead")
 }

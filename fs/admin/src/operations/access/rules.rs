@@ -12,7 +12,6 @@ pub const FILESYSTEM: bool = false;
 pub const GROUP: bool = true;
 
 /// Returns the filesystem or the group of this name.
-#[must_use]
 pub fn owner<const OF_GROUP: bool>(name: &str) -> RuleOwner {
     if OF_GROUP { RuleOwner::Group(name.into()) } else { RuleOwner::Filesystem(name.into()) }
 }

@@ -29,7 +29,6 @@ const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A host's counters, or the error from requesting them.
 pub struct HostReply {
     id: HostId,
-    /// Its name.
     pub name: String,
     /// Its counters.
     pub reply: Result<HostStats, String>,

@@ -46,7 +46,6 @@ pub struct Set {
 
 impl Set {
     /// Whether the quota is that of a directory, and not of a user or a group.
-    #[must_use]
     pub fn is_of_directory(&self) -> bool {
         self.whose.path.is_some() || self.whose.job.is_some()
     }

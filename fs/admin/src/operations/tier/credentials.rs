@@ -32,7 +32,6 @@ pub struct Credentials {
     pub auth: StoreAuth,
     /// The Azure storage account.
     pub account: Option<String>,
-    /// The S3 region.
     pub region: Option<String>,
     /// The URL of the store.
     pub endpoint: Option<String>,

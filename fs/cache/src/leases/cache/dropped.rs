@@ -42,13 +42,11 @@ impl LeaseCache {
     }
 
     /// An upper bound on the number of [`Self::dropped`] inodes.
-    #[must_use]
     pub fn dropped_count(&self) -> usize {
         self.dropped.inodes.len()
     }
 
     /// A shard's inodes that a registration does not reclaim, and must invalidate in the cache above.
-    #[must_use]
     pub fn unclaimed(&self, shard: ShardId) -> Vec<InodeId> {
         let mut all = self.shared(shard);
         all.extend(self.dropped().filter(|ino| ino.shard() == shard));
@@ -56,7 +54,6 @@ impl LeaseCache {
     }
 
     /// The drop that an invalidation covers if it begins now.
-    #[must_use]
     pub fn last_drop(&self, ino: InodeId) -> Option<DropNumber> {
         self.dropped.inodes.get(&ino).copied()
     }

@@ -31,7 +31,6 @@ impl LeaseCache {
 
     /// Returns up to `count` of the oldest leases, oldest first, by scanning all of them. Skips shards whose leases
     /// have expired, because their leaders would not revoke them.
-    #[must_use]
     pub fn oldest(&self, count: usize, now: Nanos) -> Vec<EvictionCandidate> {
         let good = self.cached_leases.iter().filter(|(ino, _)| self.is_valid(ino.shard(), now));
         let mut all: Vec<EvictionCandidate> = good
@@ -50,7 +49,6 @@ impl LeaseCache {
     }
 
     /// Whether the lease still exists and has not been granted again since.
-    #[must_use]
     pub fn is_old(&self, old: &EvictionCandidate) -> bool {
         self.cached_leases.get(&old.ino).is_some_and(|cached_lease| cached_lease.granted_by == old.granted_by)
     }

@@ -17,7 +17,6 @@ pub struct Generations(ByInode<AtomicU64>);
 
 impl Generations {
     /// The current generation of an inode's lease.
-    #[must_use]
     pub fn of(&self, ino: InodeId) -> u64 {
         self.0.of(ino).load(SeqCst)
     }
@@ -35,7 +34,6 @@ impl Generations {
 
 impl LeaseCache {
     /// The generations of this cache's leases.
-    #[must_use]
     pub fn generations(&self) -> Arc<Generations> {
         self.generations.clone()
     }

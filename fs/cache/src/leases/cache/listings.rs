@@ -28,7 +28,6 @@ pub struct Listing {
 
 impl Listing {
     /// Takes the entries that a shard has listed for a caller, at this version of their directory.
-    #[must_use]
     pub fn new(cred: Cred, version: u64, entries: &[DirEntry]) -> Self {
         let mut entries = Vec::from_iter(entries.iter().map(|it| (it.name.clone(), it.ino, it.kind, it.cookie)));
         entries.sort_unstable_by(|one, other| one.0.cmp(&other.0));
@@ -36,7 +35,6 @@ impl Listing {
     }
 
     /// The entries in the shard's order, without attributes.
-    #[must_use]
     pub fn entries(&self) -> Vec<DirEntry> {
         let entry = |(name, ino, kind, cookie)| DirEntry { name, ino, kind, cookie, attr: None };
         let mut entries = Vec::from_iter(self.entries.iter().cloned().map(entry));
@@ -108,7 +106,6 @@ impl LeaseCache {
     }
 
     /// A directory's cached listing, if it is valid and was made for this caller.
-    #[must_use]
     pub fn listing(&self, dir: InodeId, cred: &Cred, now: Nanos) -> Option<Arc<Listing>> {
         self.valid_listing(dir, now).filter(|listing| listing.cred == *cred).cloned()
     }
@@ -132,7 +129,6 @@ impl LeaseCache {
     }
 
     /// A symlink's cached target, if its lease is valid.
-    #[must_use]
     pub fn link_target(&self, ino: InodeId, now: Nanos) -> Option<Bytes> {
         self.valid_lease(ino, now).and(self.link_targets.get(ino)).cloned()
     }

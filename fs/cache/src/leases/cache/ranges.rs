@@ -41,7 +41,6 @@ impl LeaseCache {
     }
 
     /// Whether a valid range lease covers all of `range`.
-    #[must_use]
     pub fn holds_range(&self, ino: InodeId, range: ByteRange, now: Nanos) -> bool {
         self.ranges.get(&ino).is_some_and(|held| held.covers(range)) && self.is_valid(ino.shard(), now)
     }
@@ -53,7 +52,6 @@ impl LeaseCache {
     }
 
     /// Whether the lease that [is being flushed](Self::begin_write_back) was a range lease.
-    #[must_use]
     pub fn writes_back_ranges(&self, ino: InodeId) -> bool {
         self.written_back.get(&ino).is_some_and(|in_flight| in_flight.version == LeaseReclaim::RANGES)
     }

@@ -76,7 +76,6 @@ impl LeaseCache {
     }
 
     /// How long the kernel may cache what is cached here about an inode: 0 if it is cached under a TTL.
-    #[must_use]
     pub fn remaining_ttl(&self, ino: InodeId, now: Nanos) -> Nanos {
         let is_leased = !self.short_ttl.contains_key(&ino) || self.cached_leases.contains_key(&ino);
         if is_leased { self.valid_for(ino.shard(), now) } else { 0 }

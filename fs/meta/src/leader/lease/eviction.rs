@@ -17,7 +17,6 @@ const WRITERS_FRACTION: usize = 8;
 
 impl LeaseTable {
     /// The limit on the number of leases, and on the entries of range leases.
-    #[must_use]
     pub fn limit(&self) -> usize {
         self.most.unwrap_or(DEFAULT_MAX_LEASES)
     }

@@ -26,7 +26,6 @@ impl LeaseTable {
     }
 
     /// The keys of the permissions leases that sessions hold on any of these inodes.
-    #[must_use]
     pub fn permission_leases_on(&self, inodes: &[Inode]) -> Vec<Inode> {
         if self.census.permission_leases == 0 {
             return Vec::new();

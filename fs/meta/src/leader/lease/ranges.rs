@@ -150,19 +150,16 @@ impl LeaseTable {
     }
 
     /// The number of table entries that range leases take. Records at equal distances share one.
-    #[must_use]
     pub fn range_entries(&self) -> usize {
         self.shared.ranges
     }
 
     /// Whether any session holds a range lease on a file, even one being revoked.
-    #[must_use]
     pub fn has_ranges(&self, inode: Inode) -> bool {
         self.shared.files.get(&inode).is_some_and(|file| !file.holders.is_empty())
     }
 
     /// Whether the session holds a range lease on a file, even one being revoked.
-    #[must_use]
     pub fn holds_ranges(&self, inode: Inode, session: SessionId) -> bool {
         self.shared.holder(inode, session).is_some()
     }

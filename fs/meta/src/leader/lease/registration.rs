@@ -10,26 +10,22 @@ use super::{Claim, Inode, LEASE_NS, LeaseTable, Member, Nanos, PendingRevocation
 impl LeaseTable {
     /// Whether some session may hold leases that this leader does not know of. Nothing may be read or changed while
     /// that is so.
-    #[must_use]
     pub fn awaits(&self, now: Nanos) -> bool {
         !self.awaited.is_empty() && now < self.awaited_until
     }
 
     /// Whether a session other than `session` may hold leases that this leader does not know of.
-    #[must_use]
     pub fn awaits_others(&self, session: SessionId, now: Nanos) -> bool {
         self.awaits(now) && self.awaited.iter().any(|other| *other != session)
     }
 
     /// Whether a session may still hold valid leases from an earlier leader. It keeps those even if the inodes have
     /// changed.
-    #[must_use]
     pub fn trusts(&self, session: SessionId, now: Nanos) -> bool {
         self.awaits(now) && self.awaited.contains(&session)
     }
 
     /// Whether the leader has not heard from a session for longer than the lease time, or never has.
-    #[must_use]
     pub fn is_silent(&self, session: SessionId, now: Nanos) -> bool {
         self.members.get(&session).is_none_or(|member| member.until <= now)
     }
@@ -104,13 +100,11 @@ impl LeaseTable {
     }
 
     /// When the session registered under `number`, if that is its current number.
-    #[must_use]
     pub fn registered_at(&self, session: SessionId, number: u64) -> Option<Nanos> {
         self.members.get(&session).filter(|member| member.number == number).map(|member| member.registered_at)
     }
 
     /// Whether `number` is the session's current registration number.
-    #[must_use]
     pub fn knows(&self, session: SessionId, number: u64) -> bool {
         self.members.get(&session).is_some_and(|member| member.number == number)
     }
@@ -147,14 +141,12 @@ impl LeaseTable {
     }
 
     /// Whether a poll that has seen the revocations up to number `seen` has nothing to report.
-    #[must_use]
     pub fn is_quiet(&self, session: SessionId, number: u64, seen: u64) -> bool {
         self.members.get(&session).is_some_and(|member| member.number == number && member.told <= seen)
     }
 
     /// Returns the number of the session's last revocation and its queued revocations, oldest first. Returns `None` if
     /// the session must register again.
-    #[must_use]
     pub fn revokes(&self, session: SessionId, number: u64) -> Option<(u64, Vec<Revoke>)> {
         let member = self.members.get(&session).filter(|member| member.number == number)?;
         Some((member.told, member.revokes.iter().copied().collect()))

@@ -160,7 +160,6 @@ impl LeaseTable {
     /// Returns a barrier for a reply that reveals the state of these inodes without changing them, such as an error.
     /// Like a reader, the originator must wait for sessions that still cache the state before earlier changes. Returns
     /// `None` if there are none.
-    #[must_use]
     pub fn looked_at(&self, inodes: Vec<Inode>, author: Option<SessionId>, now: Nanos) -> Option<Barrier> {
         let ttls_until = inodes.iter().filter_map(|inode| self.outlived.get(inode)).max().copied().unwrap_or(0);
         let barrier = Barrier { number: self.changes, author, inodes, ttls_until };
@@ -168,7 +167,6 @@ impl LeaseTable {
     }
 
     /// Whether no session except the originator still caches the state before the barrier's changes.
-    #[must_use]
     pub fn settled(&self, barrier: &Barrier, now: Nanos) -> bool {
         let before = |(session, holder): (&SessionId, &Holder)| {
             Some(*session) != barrier.author

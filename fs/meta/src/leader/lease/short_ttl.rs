@@ -50,7 +50,6 @@ impl LeaseTable {
     }
 
     /// The earliest expiry after `now` of a TTL that a request may be waiting for.
-    #[must_use]
     pub fn next_end(&self, now: Nanos) -> Option<Nanos> {
         self.outlived.values().copied().filter(|until| *until > now).min()
     }

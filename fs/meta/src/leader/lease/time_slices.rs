@@ -50,7 +50,6 @@ impl LeaseTable {
     /// A number that stays the same as long as directory entries are only added and removed one at a time, each new one
     /// with a higher cookie than all before. Within an era, a client that knows a directory's earlier entries needs
     /// only the additions.
-    #[must_use]
     pub fn era(&self) -> u64 {
         self.era
     }

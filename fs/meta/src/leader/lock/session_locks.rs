@@ -37,9 +37,7 @@ const RECORD_AGAIN_NS: Nanos = 1_000_000_000;
 /// The sender and id of a lock call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockCaller {
-    /// The filesystem.
     pub fs: FsId,
-    /// The session.
     pub session: SessionId,
     /// The call's number.
     pub op: u64,
@@ -50,7 +48,6 @@ pub struct LockCaller {
 /// The result of a lock call.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LockOutcome {
-    /// The reply.
     pub reply: LockReply,
     /// Waiters that were granted their locks.
     pub gone_on: Vec<WaitId>,
@@ -118,7 +115,6 @@ struct Wait {
 
 impl LockOutcome {
     /// An outcome with only a reply.
-    #[must_use]
     pub fn only(reply: LockReply) -> Self {
         Self { reply, gone_on: Vec::new(), displaced: Vec::new(), first: None, then: None }
     }
@@ -127,7 +123,6 @@ impl LockOutcome {
 impl SessionLocks {
     /// Creates the state for a new leader. `sessions` may hold locks from earlier leaders. For those in `displaced`
     /// ([`Shard::displaced`](crate::Shard::displaced)), those on the marked files count as lost.
-    #[must_use]
     pub fn new(
         sessions: impl IntoIterator<Item = SessionId>,
         displaced: impl IntoIterator<Item = (SessionId, LostLockMark)>,
@@ -146,7 +141,6 @@ impl SessionLocks {
     }
 
     /// Whether the log marks all these sessions as possibly having lost their locks on the file.
-    #[must_use]
     pub fn is_marked(&self, sessions: &[SessionId], file: InodeId) -> bool {
         sessions.iter().all(|session| self.lost_marks.is_marked(*session, file))
     }
@@ -180,7 +174,6 @@ impl SessionLocks {
     }
 
     /// The session of each lock that would make a call fail, or that it would report. A wait has none.
-    #[must_use]
     pub fn holders_in_the_way(&self, by: &LockCaller, call: &LockCall) -> Vec<SessionId> {
         let (LockCall::Try { ino, lock } | LockCall::Test { ino, lock }) = call else { return Vec::new() };
         let lock = FileLock { session: by.session, ..*lock };
@@ -510,7 +503,6 @@ impl SessionLocks {
     }
 
     /// Whether no lock is held or waited for.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.table.is_empty()
     }

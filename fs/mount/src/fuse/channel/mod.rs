@@ -116,7 +116,6 @@ impl Channels {
     }
 
     /// Says why no bytes, or not all that could, go through channels. `None` if nothing has been refused.
-    #[must_use]
     pub fn unused_reason(&self) -> Option<String> {
         if self.is_sync_mount {
             return Some(Refusal::SyncMount.to_string());

@@ -15,33 +15,19 @@ pub enum Finding {
     /// A row cannot be decoded, or is in the wrong place.
     #[error("{shard}: a row of table {:?} is unreadable or misplaced", char::from(key.first().copied().unwrap_or(b'?')))]
     Unreadable {
-        /// The shard.
         shard: ShardId,
         /// The row's key, starting at the table letter.
         key: Bytes,
     },
     /// A directory entry points to an inode that does not exist.
     #[error("{fs}: entry {} in {dir} points to {ino}, which does not exist", shown(name))]
-    DanglingName {
-        /// The filesystem.
-        fs: FsId,
-        /// The directory.
-        dir: InodeId,
-        /// The name.
-        name: Bytes,
-        /// The inode.
-        ino: InodeId,
-    },
+    DanglingName { fs: FsId, dir: InodeId, name: Bytes, ino: InodeId },
     /// A directory entry records a different file type than its inode has.
     #[error("{fs}: entry {} in {dir} has the wrong file type for {ino} ({kind:?})", shown(name))]
     WrongKind {
-        /// The filesystem.
         fs: FsId,
-        /// The directory.
         dir: InodeId,
-        /// The name.
         name: Bytes,
-        /// The inode.
         ino: InodeId,
         /// The inode's actual file type.
         kind: FileKind,
@@ -49,7 +35,6 @@ pub enum Finding {
     /// A directory has more than one name.
     #[error("{fs}: directory {ino} has a second entry: {} in {dir}", shown(name))]
     ExtraName {
-        /// The filesystem.
         fs: FsId,
         /// The directory that contains the extra entry.
         dir: InodeId,
@@ -61,9 +46,7 @@ pub enum Finding {
     /// A live inode has no directory entry.
     #[error("{fs}: no directory entry points to {ino} ({kind:?})")]
     Unreachable {
-        /// The filesystem.
         fs: FsId,
-        /// The inode.
         ino: InodeId,
         /// Its file type.
         kind: FileKind,
@@ -71,7 +54,6 @@ pub enum Finding {
     /// Directories contain each other, so no path from the root reaches them.
     #[error("{fs}: directory {ino} is its own ancestor, through {parent}")]
     Cycle {
-        /// The filesystem.
         fs: FsId,
         /// The directory of the cycle with the lowest inode number.
         ino: InodeId,
@@ -81,7 +63,6 @@ pub enum Finding {
     /// A directory's recorded parent is not the directory that contains its entry.
     #[error("{fs}: the directory {ino} is in {found}, but its '..' is {said}")]
     WrongParent {
-        /// The filesystem.
         fs: FsId,
         /// The directory.
         ino: InodeId,
@@ -94,9 +75,7 @@ pub enum Finding {
     /// removed.
     #[error("{fs}: {ino} has link count {said}, expected {found}")]
     Links {
-        /// The filesystem.
         fs: FsId,
-        /// The inode.
         ino: InodeId,
         /// The recorded link count.
         said: u32,
@@ -105,26 +84,14 @@ pub enum Finding {
     },
     /// Directory entries exist under an inode that is missing or is not a directory, or the root is missing.
     #[error("{fs}: directory {dir} is missing or is not a directory")]
-    NamesOfNothing {
-        /// The filesystem.
-        fs: FsId,
-        /// The directory.
-        dir: InodeId,
-    },
+    NamesOfNothing { fs: FsId, dir: InodeId },
     /// A directory's entries by name and by cookie disagree.
     #[error("{fs}: the entries of {dir} by name and by cookie differ")]
-    CookieMismatch {
-        /// The filesystem.
-        fs: FsId,
-        /// The directory.
-        dir: InodeId,
-    },
+    CookieMismatch { fs: FsId, dir: InodeId },
     /// A counter in an inode is wrong.
     #[error("{fs}: {ino} records {what} {said}, found {found}")]
     Count {
-        /// The filesystem.
         fs: FsId,
-        /// The inode.
         ino: InodeId,
         /// Which counter.
         what: Quantity,
@@ -136,9 +103,7 @@ pub enum Finding {
     /// An inode without links is missing from the orphan list, or another inode is on it.
     #[error("{fs}: {ino} is {} listed as an orphan", if *listed { "wrongly" } else { "not" })]
     Orphan {
-        /// The filesystem.
         fs: FsId,
-        /// The inode.
         ino: InodeId,
         /// Whether it is listed.
         listed: bool,
@@ -146,9 +111,7 @@ pub enum Finding {
     /// Extents overlap, are empty, pass the end of the file, or have no inode. The file may have lost data.
     #[error("{fs}: {ino} is damaged: bad extent at byte {offset}")]
     BadExtent {
-        /// The filesystem.
         fs: FsId,
-        /// The inode.
         ino: InodeId,
         /// The extent's first byte.
         offset: u64,
@@ -156,9 +119,7 @@ pub enum Finding {
     /// A stripe's live byte count differs from the bytes that extents reference.
     #[error("{stripe} in {shard} records {said} live bytes, but extents reference {found}")]
     StripeLive {
-        /// The shard.
         shard: ShardId,
-        /// The stripe.
         stripe: StripeId,
         /// The recorded live bytes; 0 if there is no record.
         said: u64,
@@ -167,18 +128,11 @@ pub enum Finding {
     },
     /// A stripe's state is inconsistent with its live bytes, its cross-shard references or the stripe lists.
     #[error("{stripe} in {shard} is in an inconsistent state")]
-    StripeState {
-        /// The shard.
-        shard: ShardId,
-        /// The stripe.
-        stripe: StripeId,
-    },
+    StripeState { shard: ShardId, stripe: StripeId },
     /// The filesystem's usage in a shard is wrong.
     #[error("{fs} in {shard}: recorded usage is {said}, found {found}")]
     Usage {
-        /// The filesystem.
         fs: FsId,
-        /// The shard.
         shard: ShardId,
         /// The recorded usage.
         said: Space,
@@ -188,11 +142,8 @@ pub enum Finding {
     /// A quota owner's usage in a shard is wrong.
     #[error("{fs} in {shard}: recorded usage of {owner} is {said}, found {found}")]
     Owner {
-        /// The filesystem.
         fs: FsId,
-        /// The shard.
         shard: ShardId,
-        /// The owner.
         owner: Owner,
         /// The recorded usage.
         said: Space,
@@ -202,11 +153,9 @@ pub enum Finding {
     /// An entry is in the wrong partition of a split directory, where lookups cannot find it.
     #[error("{fs}: entry {} is in the wrong partition {dir} of its directory", shown(name))]
     StrayName {
-        /// The filesystem.
         fs: FsId,
         /// The partition that contains the entry.
         dir: InodeId,
-        /// The name.
         name: Bytes,
         /// The inode that the entry points to.
         ino: InodeId,
@@ -214,7 +163,6 @@ pub enum Finding {
     /// A partition's directory does not exist, or does not list the partition.
     #[error("{fs}: {ino} is a partition of {dir}, which does not list it")]
     LonePart {
-        /// The filesystem.
         fs: FsId,
         /// The partition.
         ino: InodeId,
@@ -224,9 +172,7 @@ pub enum Finding {
     /// A directory lists a partition that does not exist, or whose inode is not that partition.
     #[error("{fs}: {dir} is split, and its partition {part} is missing")]
     MissingPart {
-        /// The filesystem.
         fs: FsId,
-        /// The directory.
         dir: InodeId,
         /// The partition.
         part: InodeId,
@@ -234,9 +180,7 @@ pub enum Finding {
     /// A partition's owner, permissions or quota differ from its directory's.
     #[error("{fs}: {dir} and its partition {part} have different owners, permissions or quotas")]
     PartDiffers {
-        /// The filesystem.
         fs: FsId,
-        /// The directory.
         dir: InodeId,
         /// The partition.
         part: InodeId,
@@ -247,7 +191,6 @@ pub enum Finding {
     /// A counter of a shard is wrong.
     #[error("{shard}: the counter of {what} is {said}, found {found}")]
     Counter {
-        /// The shard.
         shard: ShardId,
         /// Which counter.
         what: CounterOf,
@@ -268,7 +211,6 @@ pub enum Finding {
 
 impl Finding {
     /// The inode that the finding concerns, if any. For a directory entry, this is the containing directory.
-    #[must_use]
     pub fn inode(&self) -> Option<InodeId> {
         match self {
             Self::DanglingName { dir: ino, .. }
@@ -303,7 +245,6 @@ impl Finding {
     }
 
     /// The entry name that the finding concerns, if any. It is in the directory [`Self::inode`].
-    #[must_use]
     pub fn name(&self) -> Option<&Bytes> {
         match self {
             Self::DanglingName { name, .. }

@@ -17,20 +17,15 @@ pub enum Repair {
         key: Bytes,
     },
     /// Make an inode consistent with its extents or directory entries. If only those survive, recreate the inode.
-    Inode {
-        /// The inode.
-        ino: InodeId,
-    },
+    Inode { ino: InodeId },
     /// Add an inode without links to the orphan list, or remove a linked or missing inode from the list.
     Orphan {
-        /// The inode.
         ino: InodeId,
         /// Its version when it was found to have no entry.
         version: u64,
     },
     /// Set a file's link count, or revive a removed directory that still has an entry.
     Links {
-        /// The inode.
         ino: InodeId,
         /// Its version when its entries were counted.
         version: u64,
@@ -50,7 +45,6 @@ pub enum Repair {
     Name {
         /// The directory that contains the entry.
         dir: InodeId,
-        /// The name.
         name: Bytes,
         /// The inode that the entry points to.
         ino: InodeId,
@@ -61,7 +55,6 @@ pub enum Repair {
     Attach {
         /// The directory `lost+found`.
         dir: InodeId,
-        /// The inode.
         ino: InodeId,
         /// Its file type.
         kind: FileKind,
@@ -79,7 +72,6 @@ pub enum Repair {
     Stray {
         /// The partition.
         dir: InodeId,
-        /// The name.
         name: Bytes,
         /// The inode that the entry points to.
         ino: InodeId,
@@ -95,7 +87,6 @@ pub enum Repair {
     Part {
         /// The partition.
         ino: InodeId,
-        /// The directory.
         dir: InodeId,
         /// Index of the partition.
         index: u16,
@@ -115,7 +106,6 @@ pub enum Repair {
 
 impl Repair {
     /// The inodes that the repair may change.
-    #[must_use]
     pub fn inodes(&self) -> Vec<InodeId> {
         match self {
             Self::Inode { ino }
