@@ -25,6 +25,7 @@ pub const CLIENT_OUTAGE: &[&str] = &[
     "this client's session has ended because it was unreachable",
     "an application lost a file lock",
     "that conflict with another node's changes",
+    "another node has taken a new file's name or directory",
     "lost a lease with unflushed data",
     "released a lease before",
     "write-back failed, will be tried again",

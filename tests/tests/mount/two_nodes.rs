@@ -411,7 +411,7 @@ fn stalled_client_loses_its_lease_and_dirty_data() {
     assert_eq!(other.asks("pread f 0 100"), "more");
 }
 
-/// The same for a delegated directory: only the name that another node has taken is lost, and `fsync` reports that.
+/// The same for a delegated directory: a file whose name another node has taken stays beside it, and `fsync` reports that.
 #[test]
 fn stalled_client_loses_only_conflicting_directory_operations() {
     let at = start();
@@ -423,10 +423,11 @@ fn stalled_client_loses_only_conflicting_directory_operations() {
     still.does("pwrite kept 0 kept");
     still.does("fsync kept");
     at.lab.expect_logged(&[
-        "dropped operations that conflict with another node's changes",
+        "another node has taken a new file's name or directory",
         "request failed op=*this client was unreachable until its lease expired",
     ]);
     still.does("open late d/other O_CREAT|O_RDWR");
+    still.does("pwrite late 0 mine");
     still.does("open replayed d/replayed O_CREAT|O_RDWR");
     // An idle client sends its log after 0.25 s. On a busy machine, starting a shell and `pkill` can take longer.
     still.does(&format!("pause {client_pid}"));
@@ -436,12 +437,15 @@ fn stalled_client_loses_only_conflicting_directory_operations() {
     at.client(0).shell(&User::root(), "pkill -CONT -x forebay-client").unwrap();
     still.does("fsync replayed");
     assert_eq!(still.asks("fsync late"), "EIO");
-    wait::until("both see the same", SOON, || {
-        let seen = shell(0, "ls d")?;
-        Ok(if seen == "kept\nother\nreplayed\n" { wait::Seen::Yes(()) } else { wait::Seen::NotYet(seen) })
-    })
-    .unwrap();
-    assert_eq!(shell(1, "ls d").unwrap(), "kept\nother\nreplayed\n");
+    let ino = shell(1, "stat -c %i d/other.conflict-*").unwrap();
+    let wanted = format!("kept\nother\nother.conflict-{}\nreplayed\nmine", ino.trim());
+    for place in [0, 1] {
+        wait::until("both see the same", SOON, || {
+            let seen = shell(place, "ls d; cat d/other d/other.conflict-*")?;
+            Ok(if seen == wanted { wait::Seen::Yes(()) } else { wait::Seen::NotYet(seen) })
+        })
+        .unwrap();
+    }
     assert_eq!(other.asks("open again d/kept O_RDONLY"), "ok");
     assert_eq!(other.asks("pread again 0 100"), "kept");
     // The client then works normally again.
