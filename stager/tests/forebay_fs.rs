@@ -325,6 +325,7 @@ async fn long_an_output_in_a_workspace_names_a_silent_node_that_has_closed_its_f
         let fs = world.bed.mount_delegating("paused").await;
         fs.reopen_ended_sessions("paused").await.unwrap();
         while fs.operations_not_sent() == 0 {
+            // Nothing announces the delegation, so the test repeats the create until it stays on the node.
             tokio::time::sleep(Duration::from_millis(20)).await;
             let _ = fs.unlink(&ROOT, dir, b"closed").await;
             fs.create(&ROOT, dir, b"closed", NewNode::File, 0o644, true).await.unwrap();

@@ -31,6 +31,7 @@ const FILES_PER_DIRECTORY: usize = 500;
 const ROUNDS: usize = 3;
 /// How long write-back and the followers of a commit may take after a workload.
 const SETTLING: Duration = Duration::from_millis(300);
+/// How long the idle daemons are measured. Their rate is subtracted from each workload.
 const IDLING: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
