@@ -47,7 +47,7 @@ pub struct TierAccess {
 
 /// Returns a URL with exactly one slash at its end.
 pub fn as_directory(url: &str) -> String {
-    format!("{}/", url.strip_suffix('/').unwrap_or(url))
+    format!("{}/", url.trim_suffix('/'))
 }
 
 impl TierAccess {
@@ -98,7 +98,7 @@ impl AccessRule {
         let root = self.root();
         let path = SCHEMES.iter().find_map(|scheme| root.strip_prefix(scheme));
         let path = path.filter(|path| !path.is_empty()).or(root.strip_prefix("file:///"));
-        if !path.is_some_and(|path| is_plain(path.strip_suffix('/').unwrap_or(path))) {
+        if !path.is_some_and(|path| is_plain(path.trim_suffix('/'))) {
             let remedy = "write the URL that `forebay fs tier list` shows, as in \"s3://bucket\"";
             return Some((format!("tier '{}' is not the URL of a tier", self.tier), remedy));
         }

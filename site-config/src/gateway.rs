@@ -28,7 +28,7 @@ fn is_client(text: &str) -> bool {
         let most = if address.is_ipv4() { 32 } else { 128 };
         return bits.is_none_or(|bits| bits.parse().is_ok_and(|bits: u8| bits <= most));
     }
-    let name = text.strip_prefix("*.").unwrap_or(text);
+    let name = text.trim_prefix("*.");
     text == "*" || (has_only(name, ".-_") && !name.starts_with('-') && name.contains(|it: char| it.is_alphabetic()))
 }
 

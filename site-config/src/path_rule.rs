@@ -28,7 +28,7 @@ impl TryFrom<RuleForm> for PathRule {
     fn try_from(form: RuleForm) -> Result<Self, String> {
         let path = &form.path;
         let plain = path.replace("%%", "-").replace("%j", "1").replace("%u", "u");
-        let components = plain.strip_prefix('/').map(|rest| rest.strip_suffix('/').unwrap_or(rest).split('/'));
+        let components = plain.strip_prefix('/').map(|rest| rest.trim_suffix('/').split('/'));
         if !components.is_some_and(|mut all| all.all(|one| !matches!(one, "" | "." | ".."))) || plain.contains('%') {
             return Err(format!(
                 "path '{path}' cannot be used; write it from the filesystem's root with at most %j and %u, as in \

@@ -108,14 +108,6 @@ impl From<Backoff> for (Seconds, Seconds) {
     }
 }
 
-impl Backoff {
-    /// Returns the delay after `failures` failed tries, in seconds.
-    pub fn wait_s(self, failures: u32) -> u64 {
-        let doubled = self.first.0.checked_mul(1u64.checked_shl(failures.saturating_sub(1)).unwrap_or(u64::MAX));
-        doubled.unwrap_or(u64::MAX).min(self.longest.0)
-    }
-}
-
 /// The address of a storage host, "host:port".
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]

@@ -21,10 +21,7 @@ fn versions_are_found_in_what_slurm_prints() {
 }
 
 #[test]
-fn waits_double_up_to_the_longest() {
-    let backoff = Backoff { first: Seconds(2), longest: Seconds(300) };
-    let waits: Vec<u64> = [1, 2, 3, 8, 9, 64, 65, 1000].iter().map(|n| backoff.wait_s(*n)).collect();
-    assert_eq!(waits, [2, 4, 8, 256, 300, 300, 300, 300]);
+fn a_backoff_starts_above_zero_and_below_its_longest() {
     assert!(Backoff::try_from((Seconds(0), Seconds(1))).is_err());
     assert!(Backoff::try_from((Seconds(2), Seconds(1))).is_err());
 }

@@ -95,7 +95,7 @@ fn names(uid: u32, gid: u32) -> nix::Result<Names> {
 
 /// Returns the directory that contains `uri`.
 fn parent(uri: &str) -> String {
-    as_directory(uri.strip_suffix('/').unwrap_or(uri).rsplit_once('/').map_or(uri, |(parent, _)| parent))
+    as_directory(uri.trim_suffix('/').rsplit_once('/').map_or(uri, |(parent, _)| parent))
 }
 
 fn overlaps(root: &str, uri: &str) -> bool {

@@ -206,7 +206,7 @@ impl StagingFs for RecordingFs {
         self.tasks.lock().unwrap().insert(task, spec);
         Ok(())
     }
-    async fn poll_task(&self, _: TaskId, _: u64, _: u32) -> Result<Progress, FsError> {
+    async fn poll_task(&self, _: TaskId, _: u64) -> Result<Progress, FsError> {
         let state = TaskState::Done;
         Ok(Progress {
             version: 1,

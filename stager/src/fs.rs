@@ -264,9 +264,9 @@ pub trait StagingFs: DatasetFs {
     async fn jobs_directory(&self) -> Result<InodeId, FsError>;
     /// Starts a task on a storage host, or joins it if it is running. If that host is lost, another one is used.
     async fn start_task(&self, task: TaskId, spec: TaskSpec) -> Result<(), FsError>;
-    /// Returns a task's progress once it differs from `version`, or after `wait_ms`. [`TierError::NoTask`] means that
+    /// Returns a task's progress once it differs from `version`, or after a second. [`TierError::NoTask`] means that
     /// the task's host was lost, and the caller must start the task again.
-    async fn poll_task(&self, task: TaskId, version: u64, wait_ms: u32) -> Result<Progress, FsError>;
+    async fn poll_task(&self, task: TaskId, version: u64) -> Result<Progress, FsError>;
     /// Returns what a finished task has left out.
     async fn left_out(&self, task: TaskId) -> Result<Vec<LeftOut>, FsError>;
     /// Returns the URL that a finished export has chosen, if it reports one.
@@ -311,10 +311,7 @@ pub fn problem_of(error: &FsError, doing: StagingDirection) -> Problem {
             "complete the save, name its last file with marker=, and leave out other files with exclude=",
         ),
         FsError::Namespace { errno, .. } => of_errno(*errno, &user, &infra),
-        FsError::Tier(tier) if tier.is_transient() || forebay_tier::refusal::is_tier_fault(tier) => infra("STORE"),
-        FsError::Tier(tier) if forebay_tier::expected::is_damaged(tier) => {
-            user("DAMAGED", "restore it from a good copy, or leave it out with exclude=")
-        }
+        FsError::Tier(tier) if tier.is_transient() => infra("STORE"),
         FsError::Tier(tier) => match tier {
             TierError::Missing { .. } => user("404", "create it, or correct the directive"),
             TierError::Forbidden { .. } => user("403", "get access to it"),
@@ -329,7 +326,9 @@ pub fn problem_of(error: &FsError, doing: StagingDirection) -> Problem {
             TierError::Invalid { .. } => user("INVALID", "correct the directive"),
             TierError::Archived { .. } => user("ARCHIVED", "restore it, or leave it out with exclude="),
             TierError::Rejected { .. } => user("REJECTED", "ask an administrator to check the tier"),
+            TierError::Damaged { .. } => user("DAMAGED", "restore it from a good copy, or leave it out with exclude="),
             TierError::Held { .. }
+            | TierError::TierFault { .. }
             | TierError::Verify { .. }
             | TierError::Unavailable { .. }
             | TierError::NoTask

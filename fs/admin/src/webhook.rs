@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 
 use forebay_client::{ClientError, Cluster};
 use forebay_program::draft::Draft;
+use forebay_types::Backoff;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::events::{self, Category, Event, Filter, Severity};
 
-/// Interval between reads of the log, and the first pause after a failure.
+/// Interval between reads of the log.
 const POLL: Duration = Duration::from_secs(1);
-/// Longest pause after a failure.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::from_millis(2_000, 60_000);
 /// The receiver is told when the log cannot be reached for this long. An election takes far less.
 const OUTAGE: Duration = Duration::from_secs(30);
 /// Timeout of one POST.
@@ -117,7 +117,7 @@ impl Webhook {
 
     /// Like [`Self::run`]. A cluster that is down logs nothing, so after `outage` the receiver is told directly.
     pub async fn run_with(self, cluster: Cluster, outage: Duration) {
-        let (mut pause, mut reached, mut is_told, mut name) = (POLL, Instant::now(), false, String::new());
+        let (mut backoff, mut reached, mut is_told, mut name) = (BACKOFF, Instant::now(), false, String::new());
         let mut failing_since = None;
         loop {
             let delivered = self.deliver(&cluster).await;
@@ -143,10 +143,11 @@ impl Webhook {
             failing_since = failure.and(failing_since.or_else(|| Some(Instant::now())));
             let is_lasting = failing_since.is_some_and(|since| since.elapsed() >= outage);
             self.failure.send_replace(failure.filter(|_| is_lasting).map(ToString::to_string));
+            let mut pause = POLL;
             match delivered {
-                Ok(()) => pause = POLL,
+                Ok(()) => backoff = BACKOFF,
                 Err(error) => {
-                    pause = (pause * 2).min(LONGEST_PAUSE);
+                    pause = backoff.failed();
                     tracing::warn!(retry_in_s = pause.as_secs(), "{error}");
                 }
             }

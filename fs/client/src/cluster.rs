@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use forebay_net::{ChunkTraffic, ClusterKey, Connector, NetError, Peer, RdmaMode, Role, call_cluster};
-use forebay_types::{Epoch, HostId, ShardId};
+use forebay_types::{Backoff, Epoch, HostId, ShardId};
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
 use forebay_wire::map::{ClusterMap, HostState};
 use forebay_wire::meta::MetaCall;
@@ -33,9 +33,8 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const SHARD_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Minimum interval between background refreshes of the map.
 const SUSPECT_EVERY: Duration = Duration::from_millis(500);
-/// First and longest pause before retrying after a transient error.
-const RETRY_FIRST: Duration = Duration::from_millis(10);
-const RETRY_LONGEST: Duration = Duration::from_millis(250);
+/// The pauses after transient errors.
+const BACKOFF: Backoff = Backoff::from_millis(10, 250);
 
 /// Settings of a client.
 #[derive(Clone, Debug)]
@@ -108,17 +107,18 @@ struct Shared {
 pub(crate) struct RetryBudget {
     until: Instant,
     timeout: Duration,
-    pause: Duration,
+    /// `None` if the next attempt is the last.
+    backoff: Option<Backoff>,
 }
 
 impl RetryBudget {
     pub fn new(timeout: Duration) -> Self {
-        Self { until: Instant::now() + timeout, timeout, pause: RETRY_FIRST }
+        Self { until: Instant::now() + timeout, timeout, backoff: Some(BACKOFF) }
     }
 
     /// A budget for a single attempt with the given timeout.
     pub fn once(timeout: Duration) -> Self {
-        Self { pause: timeout, ..Self::new(timeout) }
+        Self { backoff: None, ..Self::new(timeout) }
     }
 
     /// Counts the time from now on.
@@ -128,7 +128,7 @@ impl RetryBudget {
 
     /// False for a single attempt, such as that of a read-ahead.
     pub fn allows_retries(&self) -> bool {
-        self.pause < self.timeout
+        self.backoff.is_some_and(|backoff| backoff.pause() < self.timeout)
     }
 
     /// Time left for one call, at most [`CALL_TIMEOUT`].
@@ -138,12 +138,12 @@ impl RetryBudget {
 
     /// Waits before the next attempt. No event signals that a host is back, so the client polls with backoff.
     pub async fn pause(&mut self, reason: impl std::fmt::Display) -> Result<(), ClientError> {
-        if Instant::now() + self.pause >= self.until {
+        let Some(backoff) = self.backoff.as_mut().filter(|backoff| Instant::now() + backoff.pause() < self.until)
+        else {
             let timeout_ms = self.timeout.as_millis() as u64;
             return Err(ClientError::TimedOut { timeout_ms, reason: reason.to_string() });
-        }
-        tokio::time::sleep(self.pause).await;
-        self.pause = (self.pause * 2).min(RETRY_LONGEST);
+        };
+        tokio::time::sleep(backoff.failed()).await;
         Ok(())
     }
 
@@ -162,7 +162,7 @@ impl RetryBudget {
     pub async fn refresh(&mut self, cluster: &Cluster) {
         let refreshed = tokio::time::timeout_at(self.until, cluster.refresh()).await;
         if refreshed.is_ok_and(|map| map.is_err_and(|error| error.is_revocation())) {
-            self.pause = self.timeout;
+            self.backoff = None;
         }
     }
 }

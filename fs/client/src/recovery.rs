@@ -17,7 +17,7 @@ use bytes::Bytes;
 use forebay_cache::{DelegationCache, HeldLocks};
 use forebay_direct::{Journal, monotonic_ns};
 use forebay_erasure::StripeLayout;
-use forebay_types::{Cred, Errno, InodeId, ShardId, StripeId};
+use forebay_types::{Backoff, Cred, Errno, InodeId, ShardId, StripeId};
 use forebay_wire::meta::{LeaseReclaim, LoggedOp, Named, ReadOp};
 use futures::StreamExt;
 use tokio::time::{sleep, timeout};
@@ -34,8 +34,7 @@ use crate::{ClientError, Cluster, Filesystem};
 
 /// How long a recovery renews its leases, and so keeps other nodes waiting.
 const RENEWAL_TIME: Duration = Duration::from_secs(20);
-/// The first and the longest pause after a failed attempt.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+const BACKOFF: Backoff = Backoff::from_millis(250, 30_000);
 
 impl Filesystem {
     /// Records all acknowledged work from now on, for a [`Recovery`]. Call it before the first change. Only the first call
@@ -304,13 +303,12 @@ impl Recovery {
     }
 
     async fn flush(&self, truncations: &[(InodeId, u64)]) {
-        let mut pause = PAUSE.0;
+        let mut backoff = BACKOFF;
         while self.fs.dirty_bytes() + self.fs.shards.leases.delegations.look(DelegationCache::pending) > 0 {
             if let Err(error) = Box::pin(self.attempt(truncations)).await {
                 tracing::info!(%error, "cannot store a killed client's work yet");
                 // No event signals that the cluster is back.
-                sleep(pause).await;
-                pause = (2 * pause).min(PAUSE.1);
+                sleep(backoff.failed()).await;
             }
         }
     }

@@ -1,7 +1,6 @@
 //! Serves the calls of CSI. All are unary, so gRPC is only HTTP/2 with five bytes in front of each message.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
@@ -158,7 +157,7 @@ impl<P: Plugin> Server<P> {
                 // In a task of its own, a call is not dropped between two steps when its caller gives up.
                 let answering = tokio::spawn(server.clone().answer(request));
                 async {
-                    let frames = answering.await?.into_iter().map(Ok::<_, Infallible>);
+                    let frames = answering.await?.into_iter().map(Ok::<_, !>);
                     let mut response = Response::new(StreamBody::new(futures::stream::iter(frames)));
                     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
                     Ok::<_, tokio::task::JoinError>(response)

@@ -5,6 +5,7 @@
 //! environment does not count, because the user sets that.
 
 use std::collections::HashMap;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -54,33 +55,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Lets the requests on an inode pass until it is dropped.
-pub(crate) struct Invalidation<'a>(&'a Limits, InodeId);
-
-impl Drop for Invalidation<'_> {
-    fn drop(&mut self) {
-        self.0.invalidating.send_modify(|all| {
-            if let Some(at) = all.iter().position(|ino| *ino == self.1) {
-                all.swap_remove(at);
-            }
-        });
-    }
-}
-
-/// Lets all requests pass until it is dropped. They are still charged.
-pub(crate) struct Lifted<'a>(&'a Limits);
-
-impl Drop for Lifted<'_> {
-    fn drop(&mut self) {
-        self.0.is_lifted.store(false, Relaxed);
-    }
-}
-
 impl Limits {
-    /// Ends the waits of all requests, so that they finish soon.
-    pub fn lift(&self) -> Lifted<'_> {
+    /// Ends the waits of all requests, so that they finish soon. They pass, still charged, until the guard is dropped.
+    pub fn lift(&self) -> impl Drop {
         self.invalidating.send_modify(|_| self.is_lifted.store(true, Relaxed));
-        Lifted(self)
+        DropGuard::new((), move |()| self.is_lifted.store(false, Relaxed))
     }
 
     /// The limits of all jobs, the oldest first.
@@ -173,11 +152,18 @@ impl Limits {
         }
     }
 
-    /// Announces the invalidation of an inode, on which another client is waiting.
-    pub fn invalidating(&self, ino: InodeId) -> Option<Invalidation<'_>> {
-        self.has_jobs.load(Relaxed).then(|| {
+    /// Announces the invalidation of an inode, on which another client is waiting. Its requests pass until the guard is
+    /// dropped.
+    pub fn invalidating(&self, ino: InodeId) -> Option<impl Drop> {
+        self.has_jobs.load(Relaxed).then(move || {
             self.invalidating.send_modify(|all| all.push(ino));
-            Invalidation(self, ino)
+            DropGuard::new((), move |()| {
+                self.invalidating.send_modify(|all| {
+                    if let Some(at) = all.iter().position(|other| *other == ino) {
+                        all.swap_remove(at);
+                    }
+                });
+            })
         })
     }
 }

@@ -126,7 +126,7 @@ fn cgroup_root(line: &str) -> Option<PathBuf> {
     if path == "/" || (managed && !path.contains("slurm")) {
         return None;
     }
-    let name = controllers.strip_prefix("name=").unwrap_or(controllers);
+    let name = controllers.trim_prefix("name=");
     Some(Path::new("/sys/fs/cgroup").join(name))
 }
 

@@ -14,7 +14,7 @@ use forebay_object::file::Entry;
 use forebay_object::{PutMode, Tier};
 use forebay_tier::exports::{MANIFEST, MARKER};
 use forebay_tier::manifest::{FileEntry, Manifest};
-use forebay_tier::{expected, name};
+use forebay_tier::name;
 use forebay_types::{Cred, Errno, InodeId};
 use forebay_wire::tier::{Conflict, Delivery, Generation, Staging, TierError, TierUser};
 use futures::{FutureExt, StreamExt, stream};
@@ -228,7 +228,7 @@ pub(crate) async fn verify(work: &Work, Staging { into, tier, prefix, as_user, .
                 {
                     tracing::info!(%error, "cannot mark a generation as damaged");
                 }
-                return Err(expected::damaged(tier.url(&format!("{prefix}{}", file.path))));
+                return Err(TierError::Damaged { url: tier.url(&format!("{prefix}{}", file.path)) });
             }
         }
     }
@@ -242,7 +242,7 @@ pub(crate) async fn verify(work: &Work, Staging { into, tier, prefix, as_user, .
 async fn digest_at(work: &Work, at: InodeId, path: &str) -> Result<String, TierError> {
     let Some(file) = find(work, at, path).await? else { return Ok(String::new()) };
     match current_digest(work, path, file).await {
-        Err(error) if expected::is_damaged(&error) => Ok(String::new()),
+        Err(TierError::Damaged { .. }) => Ok(String::new()),
         digest => digest,
     }
 }

@@ -16,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 use forebay_object::Tier;
 use forebay_object::file::has_same_owner;
 use forebay_tier::evict::key;
-use forebay_tier::expected::{self, Expected};
+use forebay_tier::expected::Expected;
 use forebay_tier::hashes::{BLOCK_MIN_BYTES, BlockDigest, Hashes};
 use forebay_types::{ByteRange, FsId, InodeId, ObjectRef, TierId};
 use forebay_wire::tier::TierError;
@@ -171,7 +171,7 @@ impl<'a> Source<'a> {
         if let Some(found) = self.new_etag.get().cloned() {
             return TierError::Changed { url, expected: self.object.etag.clone(), found };
         }
-        let error = expected::damaged(url);
+        let error = TierError::Damaged { url };
         tracing::warn!(%error, "an imported object is damaged");
         error
     }

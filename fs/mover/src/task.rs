@@ -2,15 +2,14 @@
 //! ([`Work`]).
 
 use std::collections::HashMap;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use forebay_client::{ClientError, Filesystem};
 use forebay_object::Tier;
-use forebay_tier::backoff::Backoff;
 use forebay_tier::progress::{Account, Outcome};
-use forebay_types::{Attr, FsId, TaskId, TierId};
+use forebay_types::{Attr, Backoff, FsId, TaskId, TierId};
 use forebay_wire::tier::{LeftOut, Progress, TaskState, TierError};
 use tokio::sync::watch;
 
@@ -18,6 +17,9 @@ use super::lease::Lease;
 use super::spread::RemoteShare;
 use super::stores::Stores;
 use super::{error, lock};
+
+/// The longest pause bounds how long a recovered store stays idle.
+const BACKOFF: Backoff = Backoff::from_millis(200, 15_000);
 
 /// The progress and cancellation flag of a task, shared with the requests that poll it.
 pub(crate) struct Task {
@@ -113,9 +115,9 @@ impl Task {
     }
 
     /// Shows the task as retrying after `error`, until the guard is dropped.
-    pub fn retrying(&self, error: TierError) -> Retrying<'_> {
+    pub fn retrying(&self, error: TierError) -> impl Drop {
         self.change(|account| account.begin_retry(error));
-        Retrying(self)
+        DropGuard::new((), move |()| self.change(Account::end_retry))
     }
 
     pub fn cancel(&self) {
@@ -129,15 +131,6 @@ impl Task {
     pub fn end(&self, outcome: Outcome) -> Progress {
         self.change(|account| account.end(outcome));
         self.progress()
-    }
-}
-
-/// A guard that marks the task as retrying until it is dropped.
-pub(crate) struct Retrying<'a>(&'a Task);
-
-impl Drop for Retrying<'_> {
-    fn drop(&mut self) {
-        self.0.change(Account::end_retry);
     }
 }
 
@@ -192,7 +185,7 @@ impl Work {
     where
         R: Future<Output = Result<T, TierError>>,
     {
-        let mut backoff = Backoff::default();
+        let mut backoff = BACKOFF;
         let mut _retrying = None;
         loop {
             let error = match attempt().await {
@@ -201,7 +194,7 @@ impl Work {
             };
             tracing::debug!(%error, "will retry");
             _retrying = Some(self.task.retrying(error));
-            tokio::time::sleep(Duration::from_millis(backoff.failed())).await;
+            tokio::time::sleep(backoff.failed()).await;
         }
     }
 

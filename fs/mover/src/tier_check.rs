@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_object::Tier;
-use forebay_tier::refusal;
 use forebay_types::TierId;
 use forebay_wire::map::TierEntry;
 use forebay_wire::store::{StoreOption, StoreReport};
@@ -39,13 +38,10 @@ pub(crate) async fn try_attached(
     Ok(report)
 }
 
-/// Marks a refusal if its tier, among those that `may_be` accepts, is the cause.
-pub(crate) async fn explain(
-    stores: &Arc<Stores>,
-    may_be: impl Fn(&TierEntry) -> bool,
-    mut error: TierError,
-) -> TierError {
-    let Some((url, map)) = refusal::url_of(&error).zip(stores.cluster().known_map()) else { return error };
+/// Turns a refusal into [`TierError::TierFault`] if its tier, among those that `may_be` accepts, is the cause.
+pub(crate) async fn explain(stores: &Arc<Stores>, may_be: impl Fn(&TierEntry) -> bool, error: TierError) -> TierError {
+    let (TierError::Forbidden { url, reason } | TierError::Rejected { url, reason }) = &error else { return error };
+    let Some(map) = stores.cluster().known_map() else { return error };
     let contains = |tier: &TierEntry| {
         url.strip_prefix(tier.url.trim_end_matches('/')).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
@@ -59,7 +55,8 @@ pub(crate) async fn explain(
         Ok::<_, TierError>(!stores.tiers.has_new_settings(tier.id))
     };
     if !matches!(tokio::time::timeout(TIMEOUT, works.boxed()).await, Ok(Ok(true))) {
-        refusal::mark_tier_fault(&mut error);
+        let is_denial = matches!(error, TierError::Forbidden { .. });
+        return TierError::TierFault { url: url.clone(), reason: reason.clone(), is_denial };
     }
     error
 }

@@ -88,7 +88,7 @@ pub async fn call_cluster(peer: &Peer, request: &ClusterRequest, deadline: Durat
 
 /// Calls the movers at `peer`, waiting at most `deadline`.
 pub async fn call_tier(peer: &Peer, request: &TierRequest, deadline: Duration) -> Result<TierReply, NetError> {
-    Ok(call(peer, Service::Tier, request, deadline).await?.0)
+    Ok(call::<_, TierReply>(peer, Service::Tier, request, deadline).await?.0.upgraded())
 }
 
 /// Calls the Raft replicas at `peer`, waiting at most `deadline`.

@@ -117,7 +117,7 @@ pub struct Log;
 
 impl Write for Log {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        message(String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event)));
+        message(String::from_utf8_lossy(event.trim_suffix(b"\n")));
         Ok(event.len())
     }
 

@@ -4,7 +4,6 @@ mod body;
 mod exchange;
 mod screen;
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,7 +115,7 @@ impl Server {
         let service = hyper::service::service_fn(move |request| {
             let answering = tokio::spawn(self.clone().answer(client, request));
             let failed = |_| plain(StatusCode::INTERNAL_SERVER_ERROR, "the request has failed: see the gateway's log");
-            async move { Ok::<_, Infallible>(answering.await.unwrap_or_else(failed)) }
+            async move { Ok::<_, !>(answering.await.unwrap_or_else(failed)) }
         });
         {
             let mut builder = http1::Builder::new();

@@ -42,7 +42,7 @@ impl<'a> Key<'a> {
         if key.len() > KEY_MAX_BYTES {
             return Err(refusal!(KeyTooLongError, "a key has at most {KEY_MAX_BYTES} bytes"));
         }
-        let path = key.strip_suffix('/').unwrap_or(key);
+        let path = key.trim_suffix('/');
         if let Some(flaw) = path.split('/').find_map(flaw) {
             return Err(refusal!(InvalidArgument, "the key {key:?} {flaw}: objects are files, so choose a plain path"));
         }

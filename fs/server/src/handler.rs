@@ -308,7 +308,7 @@ impl Inner {
             (Ok(_), None) => invalid(format!("host {} is in no cluster yet", self.config.name)),
             (Err(reason), _) => invalid(reason),
         };
-        forebay_wire::encode(&reply)
+        forebay_wire::encode(&if peer.version < forebay_wire::VERSION { reply.downgraded() } else { reply })
     }
 }
 

@@ -113,6 +113,9 @@ pub enum HostError {
     /// A read or write of the metadata store failed.
     #[error(transparent)]
     Store(#[from] KvError),
+    /// The start failed after the metadata store had reported damage.
+    #[error(transparent)]
+    Damaged(Box<HostError>),
     /// A drive cannot be opened.
     #[error(transparent)]
     Drive(#[from] OpenError),
@@ -186,8 +189,12 @@ impl Host {
 
     /// Starts a host: opens its store and drives and, if it is in a cluster, serves what the map assigns to it.
     pub async fn start_with_rdma(config: HostConfig, rdma_mode: RdmaMode) -> Result<Self, HostError> {
+        let kv = store::open(&config.dir)?;
+        Self::start_on(kv.clone(), config, rdma_mode).await.map_err(|error| store::blame(&*kv, error))
+    }
+
+    async fn start_on(kv: Arc<dyn Store>, config: HostConfig, rdma_mode: RdmaMode) -> Result<Self, HostError> {
         let io = |what: String| move |source| HostError::Io { what, source };
-        let kv = crate::host::store::open(&config.dir)?;
         let recovery = config.dir.join(found::RECOVERY_FILE);
         if recovery.exists() {
             found::take_back(&*kv, &config.drives)?;

@@ -35,7 +35,7 @@ mod tiering;
 pub use forebay_drive::DriveSpec;
 pub use forebay_meta::DEFAULT_MAX_LEASES;
 pub use host::memory::HostMemory;
-pub use host::new_store::{mark_if_damaged, replace_if_needed};
+pub use host::new_store::replace_if_needed;
 #[cfg(feature = "simulation")]
 pub use host::store::SIMULATED_STORE;
 pub use host::{Host, HostConfig, HostError};

@@ -146,7 +146,7 @@ async fn serve(
     });
     crate::replace_if_needed(config).await;
     let host = match Host::start_with_rdma(config.clone(), rdma).await {
-        Err(error) if crate::mark_if_damaged(&config.dir, &error.to_string()) => {
+        Err(error) if crate::host::new_store::mark_if_damaged(&config.dir, &error) => {
             tracing::warn!(%error, "the metadata store is damaged: restarting");
             return Ok(Ending::Damaged);
         }

@@ -42,6 +42,9 @@ pub enum OpenError {
         /// The directory.
         path: PathBuf,
     },
+    /// Its files are damaged.
+    #[error("{path}: {reason}", path = path.display())]
+    Damaged { path: PathBuf, reason: String },
     /// Any other RocksDB error.
     #[error("{path}: {reason}", path = path.display())]
     Failed {
@@ -72,6 +75,11 @@ pub trait Store: Kv {
     /// Whether a write has failed for lack of space. The store must then be opened again.
     fn is_out_of_space(&self) -> bool;
 
+    /// Whether a read or write has failed because the store's files are damaged.
+    fn is_damaged(&self) -> bool {
+        false
+    }
+
     /// Returns the write counters since the store was opened.
     fn stats(&self) -> KvStats;
 }
@@ -83,6 +91,7 @@ pub struct RocksKv {
     options: Options,
     put_bytes: AtomicU64,
     is_out_of_space: AtomicBool,
+    is_damaged: AtomicBool,
 }
 
 impl RocksKv {
@@ -122,7 +131,7 @@ impl RocksKv {
 
     /// Reads one key of the database in `path` without changing any file. Fails if there is no database.
     pub fn peek(path: &Path, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        DB::open_for_read_only(&Self::options(), path, false).and_then(|db| db.get(key)).map_err(failed)
+        DB::open_for_read_only(&Self::options(), path, false).and_then(|db| db.get(key)).map_err(kv_error)
     }
 
     /// Opens the database in `path`, creating it if needed.
@@ -130,18 +139,26 @@ impl RocksKv {
         let mut options = Self::options();
         options.create_if_missing(true);
         let db = DB::open(&options, path).map_err(|e| {
-            let reason = e.into_string();
+            let (is_damaged, reason) = (is_damage(&e), e.into_string());
             if reason.contains("LOCK") && (reason.contains("lock") || reason.contains("Resource temporarily")) {
                 OpenError::InUse { path: path.into() }
+            } else if is_damaged {
+                OpenError::Damaged { path: path.into(), reason }
             } else {
                 OpenError::Failed { path: path.into(), reason }
             }
         })?;
-        Ok(Self { db, options, put_bytes: AtomicU64::new(0), is_out_of_space: AtomicBool::new(false) })
+        let (put_bytes, is_out_of_space, is_damaged) = Default::default();
+        Ok(Self { db, options, put_bytes, is_out_of_space, is_damaged })
+    }
+
+    fn failed(&self, error: rocksdb::Error) -> KvError {
+        self.is_damaged.fetch_or(is_damage(&error), Ordering::Relaxed);
+        kv_error(error)
     }
 
     fn write_failed(&self, error: rocksdb::Error) -> KvError {
-        let error = failed(error);
+        let error = self.failed(error);
         if ["No space left", "quota exceeded"].iter().any(|cause| error.reason.contains(cause)) {
             self.is_out_of_space.store(true, Ordering::Relaxed);
         }
@@ -157,13 +174,24 @@ impl RocksKv {
     }
 }
 
-fn failed(error: rocksdb::Error) -> KvError {
+fn is_damage(error: &rocksdb::Error) -> bool {
+    let text: &str = error.as_ref();
+    // RocksDB reports no corruption if `CURRENT` names a manifest that is not there.
+    let lacks_manifest = text.contains("/MANIFEST") && text.contains("No such file or directory");
+    error.kind() == rocksdb::ErrorKind::Corruption || lacks_manifest
+}
+
+fn kv_error(error: rocksdb::Error) -> KvError {
     KvError { reason: error.into_string() }
 }
 
 impl Store for RocksKv {
     fn is_out_of_space(&self) -> bool {
         self.is_out_of_space.load(Ordering::Relaxed)
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Relaxed)
     }
 
     fn stats(&self) -> KvStats {
@@ -180,7 +208,7 @@ impl Store for RocksKv {
 
 impl Kv for RocksKv {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        self.db.get(key).map_err(failed)
+        self.db.get(key).map_err(|error| self.failed(error))
     }
 
     fn scan(&self, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Pair>, KvError> {
@@ -204,7 +232,7 @@ impl Kv for RocksKv {
         let mut rows = self.within(start, end);
         rows.seek_to_last();
         let last = rows.item().map(|(key, value)| (key.into(), value.into()));
-        rows.status().map_err(failed)?;
+        rows.status().map_err(|error| self.failed(error))?;
         Ok(last)
     }
 
@@ -220,7 +248,7 @@ impl Kv for RocksKv {
             }
             rows.next();
         }
-        rows.status().map_err(failed)
+        rows.status().map_err(|error| self.failed(error))
     }
 
     fn write(&self, batch: Batch, durability: Durability) -> Result<(), KvError> {

@@ -53,6 +53,30 @@ fn rocks_persists_across_reopening() {
 }
 
 #[test]
+fn damage_is_told_from_other_failures() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("Corruption: none");
+    std::fs::write(&path, "").unwrap();
+    assert!(matches!(RocksKv::open(&path), Err(OpenError::Failed { .. })));
+    std::fs::remove_file(&path).unwrap();
+
+    let kv = RocksKv::open(&path).unwrap();
+    kv.write(batch(&[("k", Some("v"))]), Durability::Buffered).unwrap();
+    kv.db.flush().unwrap();
+    assert!(!kv.is_damaged());
+    let table = path.join(kv.db.live_files().unwrap()[0].name.trim_prefix('/'));
+    let table = std::fs::File::options().write(true).open(table).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&table, b"damage", 0).unwrap();
+    assert!(kv.get(b"k").is_err() && kv.is_damaged());
+    drop(kv);
+
+    for current in ["MANIFEST-999999\n", "garbage"] {
+        std::fs::write(path.join("CURRENT"), current).unwrap();
+        assert!(matches!(RocksKv::open(&path), Err(OpenError::Damaged { .. })), "{current}");
+    }
+}
+
+#[test]
 fn directory_in_use_error_names_the_path() {
     let dir = tempfile::tempdir().unwrap();
     let _first = RocksKv::open(dir.path()).unwrap();

@@ -2,12 +2,9 @@
 //! read of the whole object. Every later read is compared with it.
 
 use forebay_types::ObjectRef;
-use forebay_wire::tier::TierError;
 use serde::{Deserialize, Serialize};
 
 use crate::hashes::Hashes;
-
-const DIFFERS: &str = "its bytes differ from the hash in its manifest";
 
 /// What an object must contain.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -50,14 +47,4 @@ impl Expected {
     pub fn hashes_of(&self, object: &ObjectRef) -> Option<Hashes> {
         self.describes(object).then(|| Hashes::decode(object.object_bytes, &self.blake3, &self.blocks))?
     }
-}
-
-/// The error for an object that differs from its hash.
-pub fn damaged(url: String) -> TierError {
-    TierError::Verify { url, reason: format!("{DIFFERS}, in its store or of an earlier read") }
-}
-
-/// Whether [`damaged`] has made an error.
-pub fn is_damaged(error: &TierError) -> bool {
-    matches!(error, TierError::Verify { reason, .. } if reason.starts_with(DIFFERS))
 }

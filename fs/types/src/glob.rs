@@ -30,7 +30,7 @@ impl Glob {
     pub fn parse(pattern: &str) -> Option<Self> {
         let below = if pattern.ends_with('/') { format!("{pattern}**") } else { pattern.to_owned() };
         let name_only = !below.contains('/');
-        let mut rest = below.strip_prefix('/').unwrap_or(&below).chars().peekable();
+        let mut rest = below.trim_prefix('/').chars().peekable();
         let mut tokens = Vec::new();
         while let Some(c) = rest.next() {
             tokens.push(match c {

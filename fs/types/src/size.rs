@@ -51,7 +51,7 @@ pub fn parse_exact(text: &str) -> Result<u64, String> {
 /// Parses the size of a command or an option, such as `64GiB`, `1.5TB` or `4096`, into bytes. It takes what
 /// [`parse_exact`] does, and also numbers such as `+5`, `.5` and `5.`. The error message shows the expected form.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    let unsigned = text.strip_prefix('+').unwrap_or(text);
+    let unsigned = text.trim_prefix('+');
     let (number, unit) =
         unsigned.split_at(unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len()));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));

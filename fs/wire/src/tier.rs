@@ -5,6 +5,7 @@
 //! for a while, so that callers can fetch their results.
 
 mod job;
+mod previous;
 mod source;
 mod warm;
 
@@ -579,6 +580,12 @@ pub enum TierError {
         /// The cause, with a remedy if one is known.
         reason: String,
     },
+    /// An imported object differs from its hash.
+    #[error("{url} failed verification: {}", previous::DAMAGED)]
+    Damaged { url: String },
+    /// [`Self::Forbidden`] or [`Self::Rejected`], where the tier is broken and no user can correct it.
+    #[error("{}", previous::tier_fault(url, reason, *is_denial))]
+    TierFault { url: String, reason: String, is_denial: bool },
 }
 
 impl TierError {

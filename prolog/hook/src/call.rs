@@ -16,7 +16,6 @@ use nix::unistd::geteuid;
 
 /// Maximum size of a reply, in bytes.
 pub const MAX_REPLY_BYTES: usize = 1 << 20;
-const HUNG_UP: &str = "bytes without a newline and hung up";
 
 /// The time by which a hook must finish.
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +76,12 @@ pub enum CallError {
     /// The connection broke.
     #[error("connection to the Forebay client at {} broke: {source}; check its log", socket.display())]
     Broken { socket: PathBuf, source: io::Error },
+    /// The daemon closed the connection before the end of its reply.
+    #[error(
+        "the Forebay client at {} answered {bytes} bytes without a newline and hung up; install the same version of client and hooks",
+        socket.display()
+    )]
+    HungUp { socket: PathBuf, bytes: usize },
     /// The response is not a valid reply.
     #[error("the Forebay client at {} answered {reason}; install the same version of client and hooks", socket.display())]
     Garbled {
@@ -91,12 +96,10 @@ pub enum CallError {
 ///
 /// A daemon that hangs up may have been killed. Its successor has the same socket, so the request is sent once more.
 pub fn call(socket: &Path, request: NodeRequest, deadline: Deadline) -> Result<NodeReply, CallError> {
-    let has_hung_up = |error: &CallError| match error {
-        CallError::Garbled { reason, .. } => reason.ends_with(HUNG_UP),
-        error => matches!(error, CallError::Broken { .. }),
-    };
     match call_once(socket, request.clone(), deadline) {
-        Err(error) if has_hung_up(&error) && !matches!(request, NodeRequest::Unmount { .. }) => {
+        Err(error @ (CallError::HungUp { .. } | CallError::Broken { .. }))
+            if !matches!(request, NodeRequest::Unmount { .. }) =>
+        {
             call_once(socket, request, deadline).or(Err(error))
         }
         result => result,
@@ -173,7 +176,7 @@ fn receive(stream: &mut UnixStream, socket: &Path, deadline: Deadline) -> Result
         let left = remaining(socket, deadline)?;
         stream.set_read_timeout(Some(left)).map_err(|e| broken(e, socket, deadline))?;
         match stream.read(&mut chunk) {
-            Ok(0) => return Err(garbled(format!("{} {HUNG_UP}", reply.len()))),
+            Ok(0) => return Err(CallError::HungUp { socket: socket.to_owned(), bytes: reply.len() }),
             Ok(len) => {
                 let end = chunk[..len].iter().position(|b| *b == b'\n');
                 reply.extend_from_slice(&chunk[..end.unwrap_or(len)]);

@@ -32,7 +32,10 @@ pub fn call_fault(error: &CallError, node: &str) -> Fault {
     let code = match error {
         CallError::Away { .. } => CLIENT_AWAY,
         CallError::Late { .. } => CLIENT_LATE,
-        CallError::Stranger { .. } | CallError::Broken { .. } | CallError::Garbled { .. } => CLIENT_REPLY,
+        CallError::Stranger { .. }
+        | CallError::Broken { .. }
+        | CallError::HungUp { .. }
+        | CallError::Garbled { .. } => CLIENT_REPLY,
     };
     infra(code, node, error)
 }

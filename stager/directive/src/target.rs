@@ -104,7 +104,7 @@ fn check_template(text: &str) -> Result<(), ValueError> {
 
 /// Checks the `/`-separated components of `path`, the last of which may be empty.
 fn check_components(path: &str) -> Result<(), ValueError> {
-    let body = path.strip_suffix('/').unwrap_or(path);
+    let body = path.trim_suffix('/');
     for component in body.split('/') {
         if matches!(component, "" | "." | "..") {
             let text = format!("path '{path}' has the component '{component}'");
@@ -219,7 +219,7 @@ fn place(text: &str) -> Result<Place, ValueError> {
             })
         }
         "file" => {
-            let inner = rest.strip_prefix('/').unwrap_or(rest);
+            let inner = rest.trim_prefix('/');
             if !(rest.starts_with('/') || rest.starts_with("%d/")) || inner.is_empty() {
                 return Err(bad(format!("'{text}' is not an absolute path below '/'")));
             }
@@ -269,7 +269,7 @@ impl Uri {
 
     /// The last component of the path, or the bucket where there is none; what `as=` defaults to.
     pub fn last_component(&self) -> &str {
-        let body = self.0.strip_suffix('/').unwrap_or(&self.0);
+        let body = self.0.trim_suffix('/');
         body.rsplit('/').next().unwrap_or("")
     }
 

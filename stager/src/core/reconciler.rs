@@ -7,6 +7,7 @@
 use forebay_control::node::FaultClass;
 use forebay_control::stager::Problem;
 use forebay_control::view::ControlFile;
+use forebay_types::Backoff;
 
 use crate::core::actions;
 use crate::core::datasets::Catalog;
@@ -145,7 +146,7 @@ impl Reconciler<'_> {
         let since_ms = old.map_or(self.now, |retry| retry.since_ms);
         let is_output = matches!(slot, Slot::Export(_) | Slot::Clone(_));
         let (first, longest) = if is_output { self.policy.out_backoff_ms } else { self.policy.backoff_ms };
-        let pause = first.saturating_mul(1 << (tries - 1).min(20)).min(longest).max(1);
+        let pause = Backoff::from_millis(first, longest).after(tries - 1).pause_ms().max(1);
         let waited = self.now.saturating_sub(since_ms);
         if slot.stages_in() && (waited >= self.policy.give_up_ms || tries >= self.policy.tries) {
             let text = format!("{} (tried {tries} times in {} s)", problem.text, waited / 1000);

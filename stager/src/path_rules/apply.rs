@@ -1,22 +1,21 @@
 //! Exports and evicts the paths of one ended job.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use forebay_client::{ClientError, Filesystem};
 use forebay_site_config::{PathRule, TierAccess, as_directory};
 use forebay_tier::exports::MANIFEST;
 use forebay_types::{Attr, Cred, FileKind, InodeId};
 use forebay_wire::meta::XattrWhen;
-use forebay_wire::tier::{Conflict, TaskSpec, TaskState, TierError};
+use forebay_wire::tier::{Conflict, TaskSpec};
 use tokio::sync::Semaphore;
 
 use crate::access::{self, Use};
 use crate::core::{JobKey, SlurmJob, TaskKind, substitutions, task_id};
 use crate::forebay_fs::ForebayFs;
-use crate::fs::{FsError, Located, StagingFs};
+use crate::fs::{Located, StagingDirection, StagingFs};
+use crate::perform::tasks::run_to_end;
 use crate::perform::tier_user;
-use crate::stall_detector::StallDetector;
 
 /// Maximum number of jobs whose rules are applied at once.
 const JOBS_AT_ONCE: usize = 16;
@@ -24,8 +23,6 @@ const JOBS_AT_ONCE: usize = 16;
 const MARKER: &str = "_FOREBAY_SUCCESS";
 /// Keeps the purge away from a directory until it is exported.
 const UNDELIVERED_XATTR: &[u8] = b"trusted.forebay-undelivered";
-/// Maximum time for which a host holds a task poll open, in milliseconds.
-const POLL_MS: u32 = 2_000;
 
 /// Applies a site's rules.
 pub struct Applier {
@@ -122,32 +119,10 @@ impl Applier {
         // The suffix keeps these ids apart from those of the job's directives.
         let key = JobKey { cluster: format!("{} path rule", self.cluster), job: job.job, submit_s: job.submit_s };
         let task = task_id(&key, job.restart, kind, step.0, step.1);
-        let watch = async {
-            let (mut version, mut stall_detector) = (0, StallDetector::default());
-            self.fs.start_task(task, spec.clone()).await?;
-            loop {
-                let progress = match self.fs.poll_task(task, version, POLL_MS).await {
-                    Err(FsError::Tier(TierError::NoTask)) => {
-                        self.fs.start_task(task, spec.clone()).await?;
-                        version = 0;
-                        continue;
-                    }
-                    other => other?,
-                };
-                version = progress.version;
-                match &progress.state {
-                    TaskState::Done => return Ok(()),
-                    TaskState::Failed(error) => return Err(FsError::Tier(error.clone())),
-                    TaskState::Cancelled => return Err(FsError::Unreachable { reason: "it was cancelled".into() }),
-                    TaskState::Retrying(error) if stall_detector.is_reached(Instant::now(), &progress) => {
-                        self.fs.cancel_task(task).await?;
-                        return Err(FsError::Tier(error.clone()));
-                    }
-                    TaskState::Running | TaskState::Retrying(_) => {}
-                }
-            }
-        };
-        watch.await.map_err(|error: FsError| error.to_string())
+        run_to_end(&*self.fs, task, spec, StagingDirection::Out, drop)
+            .await
+            .map(drop)
+            .map_err(|error| error.to_string())
     }
 }
 

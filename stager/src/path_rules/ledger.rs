@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use forebay_types::Backoff;
 use serde::{Deserialize, Serialize};
 
 use crate::core::{Millis, SlurmJob};
 
-/// Delay before the second try, and the longest delay; it doubles in between.
-const BACKOFF_MS: (Millis, Millis) = (5_000, 15 * 60_000);
+const BACKOFF: Backoff = Backoff::from_millis(5_000, 15 * 60_000);
 /// Number of tries after which a job's paths are left as they are: about a week.
 pub const TRIES_MAX: u32 = 680;
 
@@ -97,7 +97,7 @@ impl Ledger {
     pub fn finish(&mut self, now: Millis, job: &SlurmJob, failures: Vec<String>) {
         let Some(entry) = self.jobs.get_mut(&job.job).filter(|entry| entry.job == *job) else { return };
         let State::Ended { tries, .. } = entry.state else { return };
-        let delay_ms = (BACKOFF_MS.0 << tries.min(16)).min(BACKOFF_MS.1);
+        let delay_ms = BACKOFF.after(tries).pause_ms();
         let over = failures.is_empty() || tries + 1 >= TRIES_MAX;
         entry.failures = failures;
         entry.state = if over { State::Done } else { State::Ended { tries: tries + 1, due_ms: now + delay_ms } };

@@ -8,15 +8,14 @@ use forebay_directive::{Conflict, Output};
 use forebay_tier::exports::MANIFEST;
 use forebay_types::TaskId;
 use forebay_wire::tier::{self, Delivery, JobTask, Progress, TaskSpec, TaskState, TierError};
+use tokio::time::timeout;
 
 use super::{FS_TIMEOUT, Performer, Stop, infra, tier_user};
 use crate::access::Use;
 use crate::core::{Answer, Export, OutputFiles, Work, export_prefix, user_problem};
-use crate::fs::{CLONE_ROOT, CLONED_OUTPUTS, CLONED_VIEW, FsError, Located, StagingDirection, problem_of};
+use crate::fs::{CLONE_ROOT, CLONED_OUTPUTS, CLONED_VIEW, FsError, Located, StagingDirection, StagingFs, problem_of};
 use crate::stall_detector::StallDetector;
 
-/// Maximum time for which a host holds a task poll open, in milliseconds.
-const POLL_MS: u32 = 2_000;
 /// Pause between polls of a running task, whose progress changes with every file.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -189,7 +188,7 @@ impl Performer {
         mut stop: Stop,
         report: impl Fn(Progress) + Send,
     ) -> Result<Result<Progress, FsError>, Problem> {
-        let watched = self.watch_task(task, spec, doing, report);
+        let watched = run_to_end(&*self.fs, task, spec, doing, report);
         let stopped = async {
             // A dropped sender is not a request to stop.
             if stop.wait_for(|stopped| *stopped).await.is_err() {
@@ -204,50 +203,40 @@ impl Performer {
             }
         }
     }
+}
 
-    async fn watch_task(
-        &self,
-        task: TaskId,
-        spec: TaskSpec,
-        doing: StagingDirection,
-        report: impl Fn(Progress) + Send,
-    ) -> Result<Progress, FsError> {
-        let late =
-            || FsError::Unreachable { reason: format!("no answer within {} s ({doing:?})", FS_TIMEOUT.as_secs()) };
-        let mut started = false;
-        let mut version = 0;
-        let mut stall_detector = StallDetector::default();
-        loop {
-            if !started {
-                let start = self.fs.start_task(task, spec.clone());
-                tokio::time::timeout(FS_TIMEOUT, start).await.map_err(|_| late())??;
-                (started, version) = (true, 0);
-            }
-            let poll = self.fs.poll_task(task, version, POLL_MS);
-            let progress = match tokio::time::timeout(FS_TIMEOUT, poll).await.map_err(|_| late())? {
-                Err(FsError::Tier(TierError::NoTask)) => {
-                    started = false;
-                    continue;
-                }
-                other => other?,
-            };
-            version = progress.version;
-            if let TaskState::Retrying(error) = &progress.state
-                && stall_detector.is_reached(Instant::now(), &progress)
-            {
-                let stop = self.fs.cancel_task(task);
-                tokio::time::timeout(FS_TIMEOUT, stop).await.map_err(|_| late())??;
+/// Runs a task to its end, and starts it again if its host is lost. A task that has stalled is cancelled.
+pub(crate) async fn run_to_end(
+    fs: &dyn StagingFs,
+    task: TaskId,
+    spec: TaskSpec,
+    doing: StagingDirection,
+    report: impl Fn(Progress) + Send,
+) -> Result<Progress, FsError> {
+    let late = |_| FsError::Unreachable { reason: format!("no answer within {} s ({doing:?})", FS_TIMEOUT.as_secs()) };
+    let (mut version, mut stall_detector) = (None, StallDetector::default());
+    loop {
+        if version.is_none() {
+            timeout(FS_TIMEOUT, fs.start_task(task, spec.clone())).await.map_err(late)??;
+        }
+        let poll = fs.poll_task(task, version.take().unwrap_or(0));
+        let progress = match timeout(FS_TIMEOUT, poll).await.map_err(late)? {
+            Err(FsError::Tier(TierError::NoTask)) => continue,
+            other => other?,
+        };
+        version = Some(progress.version);
+        match &progress.state {
+            TaskState::Retrying(error) if stall_detector.is_reached(Instant::now(), &progress) => {
+                timeout(FS_TIMEOUT, fs.cancel_task(task)).await.map_err(late)??;
                 return Err(error.clone().into());
             }
-            match &progress.state {
-                TaskState::Running | TaskState::Retrying(_) => {
-                    report(progress);
-                    tokio::time::sleep(REPORT_INTERVAL).await;
-                }
-                TaskState::Done => return Ok(progress),
-                TaskState::Failed(error) => return Err(error.clone().into()),
-                TaskState::Cancelled => return Err(FsError::Unreachable { reason: "the task was cancelled".into() }),
+            TaskState::Running | TaskState::Retrying(_) => {
+                report(progress);
+                tokio::time::sleep(REPORT_INTERVAL).await;
             }
+            TaskState::Done => return Ok(progress),
+            TaskState::Failed(error) => return Err(error.clone().into()),
+            TaskState::Cancelled => return Err(FsError::Unreachable { reason: "the task was cancelled".into() }),
         }
     }
 }

@@ -105,7 +105,7 @@ fn check_crate(file: &File, table: &Table) -> Vec<Finding> {
 
 fn package(table: &Table) -> Option<&str> {
     let name = table.get("package")?.get("name")?.as_str()?;
-    Some(name.strip_prefix("forebay-").unwrap_or(name))
+    Some(name.trim_prefix("forebay-"))
 }
 
 fn allowed(name: &str) -> Option<Vec<&'static str>> {

@@ -183,15 +183,6 @@ fn names_in_a_quiet_directory_stay_in_the_kernel(at: &Mounted) {
     until_cached(at, "quiet");
 }
 
-/// Ends a loop when dropped, also by a failed assertion.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
-}
-
 fn another_nodes_change_expires_those_names(at: &Mounted) {
     type Change = fn(&Path) -> std::io::Result<()>;
     let changes: [(&str, Change, [bool; 3]); 3] = [
@@ -205,7 +196,8 @@ fn another_nodes_change_expires_those_names(at: &Mounted) {
         let (dir, is_done) = (at.path(READER, name).unwrap(), AtomicBool::new(false));
         let look = || ["a", "b", "c"].map(|file| exists(&dir.join(file)));
         std::thread::scope(|scope| {
-            let _stop = Stop(&is_done);
+            // A failed assertion ends the loop too.
+            let _stop = std::mem::DropGuard::new((), |()| is_done.store(true, Relaxed));
             assert_eq!(look(), [true, true, false]);
             // This keeps the dentries in use, however long the change takes to begin.
             scope.spawn(|| {

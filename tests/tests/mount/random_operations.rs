@@ -217,22 +217,6 @@ fn difference(got: &[u8], want: &[u8]) -> Option<usize> {
     got.iter().zip(want).position(|(a, b)| a != b)
 }
 
-/// Prints how to replay a failure.
-struct OnFailure<'a> {
-    seed: u64,
-    log: &'a std::cell::RefCell<Vec<String>>,
-}
-
-impl Drop for OnFailure<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let log = self.log.borrow();
-            let last = &log[log.len().saturating_sub(30)..];
-            eprintln!("FOREBAY_SEED={} replays this; step {}, the last:\n{}", self.seed, log.len(), last.join("\n"));
-        }
-    }
-}
-
 pub(crate) fn seed() -> u64 {
     let drawn = || std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     let seed = std::env::var("FOREBAY_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or_else(drawn);
@@ -246,8 +230,14 @@ fn play(mounts: usize) {
     let at = Mounted::start(2, &ClusterSettings::small()).unwrap();
     at.run(0, "mkdir model && chmod 777 model").unwrap();
     let dirs: Vec<PathBuf> = (0..2).map(|node| at.path(node, "alice/model").unwrap()).collect();
-    let log = std::cell::RefCell::new(Vec::new());
-    let _on_failure = OnFailure { seed, log: &log };
+    let log = std::cell::RefCell::new(Vec::<String>::new());
+    let _on_failure = std::mem::DropGuard::new((), |()| {
+        if std::thread::panicking() {
+            let log = log.borrow();
+            let last = &log[log.len().saturating_sub(30)..];
+            eprintln!("FOREBAY_SEED={seed} replays this; step {}, the last:\n{}", log.len(), last.join("\n"));
+        }
+    });
     let (model, open) = (BTreeMap::new(), BTreeMap::new());
     let (numbers, snapshots) = (Numbers(seed), Vec::new());
     let mut run = Run { at: &at, numbers, model, snapshots, open, dirs: &dirs[..mounts], turn: 0, log: Vec::new() };

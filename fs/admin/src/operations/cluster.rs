@@ -10,9 +10,9 @@ pub mod stats;
 pub mod upgrade;
 
 use anyhow::bail;
-use forebay_client::Cluster;
+use forebay_client::{ClientError, Cluster};
 use forebay_net::call_cluster;
-use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest};
+use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
 use forebay_wire::map::{ClusterMap, HostEntry};
 
 use crate::operations::UsageError;
@@ -40,7 +40,10 @@ async fn change(cluster: &Cluster, request: AdminRequest, what: &str) -> anyhow:
 
 /// Sends the removal of a host or drive, and waits if the cluster group lacks only a current count of its chunks.
 async fn remove(cluster: &Cluster, request: AdminRequest) -> anyhow::Result<()> {
-    let is_pending = |error: &anyhow::Error| format!("{error:#}").contains(forebay_cluster::REPORT_PENDING);
+    let is_pending = |error: &anyhow::Error| match error.downcast_ref() {
+        Some(ClientError::Cluster(ClusterError::InUse { reason, .. })) => reason == forebay_cluster::REPORT_PENDING,
+        _ => false,
+    };
     for _ in 0..REPORT_POLLS.0 {
         match change(cluster, request.clone(), "a removal").await {
             // The count comes with a heartbeat, which nothing announces.

@@ -98,10 +98,10 @@ fn posix(errno: Errno) -> Option<u8> {
 fn tier(error: &TierError) -> u8 {
     match error {
         TierError::Missing { .. } | TierError::Forbidden { .. } | TierError::Changed { .. } => 3,
-        TierError::Archived { .. } | TierError::Rejected { .. } => 3,
+        TierError::Archived { .. } | TierError::Rejected { .. } | TierError::TierFault { .. } => 3,
         TierError::Unavailable { .. } | TierError::TooManyTasks { .. } => 8,
         TierError::Invalid { .. } | TierError::NoTier { .. } | TierError::BadName { .. } => 2,
-        TierError::Exists { .. } | TierError::Verify { .. } => 6,
+        TierError::Exists { .. } | TierError::Verify { .. } | TierError::Damaged { .. } => 6,
         TierError::NoOutput { .. } | TierError::NotCopyable { .. } => 6,
         TierError::Filesystem { errno, .. } => posix(*errno).unwrap_or(5),
         TierError::Held { .. } | TierError::NoTask => 5,

@@ -67,17 +67,19 @@ pub(crate) fn spare_slots(map: &ClusterMap, group: &PlacementGroup) -> Option<us
     (0..group.drives.len() as u8).filter(is_there).count().checked_sub(group.geometry.data.into())
 }
 
-/// The number of a shard's voters, and those without a working replica.
-fn lacking_voters(report: &ClusterStatus, shard: ShardId) -> Option<(usize, Vec<HostId>)> {
-    let (voters, working) =
-        (&leader(report, shard)?.1.voters, BTreeSet::from_iter(replicas(report, shard).map(|it| it.0)));
-    Some((voters.len(), voters.iter().copied().filter(|host| !working.contains(host)).collect()))
+/// The working voters of a shard beyond its majority, of those that `counts`; `None` if it has too few, or no leader.
+pub(crate) fn spare_voters(report: &ClusterStatus, shard: ShardId, counts: impl Fn(HostId) -> bool) -> Option<usize> {
+    let voters = &leader(report, shard)?.1.voters;
+    let working = replicas(report, shard).filter(|(host, _)| voters.contains(host) && counts(*host));
+    working.count().checked_sub(voters.len() / 2 + 1)
 }
 
 /// The hosts that send heartbeats, and lack a working replica of a shard in which they vote.
 pub(crate) fn stalled_hosts(report: &ClusterStatus) -> Vec<String> {
-    let lacking = report.map.shards.iter().filter_map(|shard| lacking_voters(report, shard.id)).flat_map(|it| it.1);
-    let lacking: BTreeSet<HostId> = lacking.collect();
+    let mut lacking = BTreeSet::<HostId>::new();
+    for (_, leader) in report.map.shards.iter().filter_map(|shard| leader(report, shard.id)) {
+        lacking.extend(leader.voters.iter().filter(|voter| replicas(report, leader.shard).all(|it| it.0 != **voter)));
+    }
     let heard = report.replicas.iter().filter(|(host, _)| lacking.contains(host) && is_up(&report.map, *host));
     heard.filter_map(|(host, _)| Some(report.map.host(*host)?.name.clone())).collect()
 }
@@ -93,8 +95,7 @@ pub(crate) fn copying_shards(report: &ClusterStatus) -> usize {
 /// How many more hosts can fail, whichever they are. That is not known of any while stripes await their repair, or a shard
 /// has not reported its own.
 pub fn tolerated_failures(report: &ClusterStatus) -> usize {
-    let spare_voters = |(all, lacking): (usize, Vec<HostId>)| (all - lacking.len()).saturating_sub(all / 2 + 1);
-    let of_shards = report.map.shards.iter().map(|shard| lacking_voters(report, shard.id).map(spare_voters));
+    let of_shards = report.map.shards.iter().map(|shard| spare_voters(report, shard.id, |_| true));
     let least = of_shards.chain(used_groups(report).map(|group| spare_slots(&report.map, group))).min().flatten();
     least.filter(|_| super::slots::lacking(report) == 0 && report.rebuild.unheard.is_empty()).unwrap_or(0)
 }
@@ -113,11 +114,7 @@ pub(crate) fn racks(report: &ClusterStatus, racks: &Racks) -> Vec<Rack> {
     let judge = |name: &String| {
         let hosts: BTreeSet<HostId> = racks.iter().filter(|(_, its)| *its == name).map(|(host, _)| *host).collect();
         let left = without(map, &hosts);
-        let keeps_majority = |shard: &ShardEntry| {
-            let voters = leader(report, shard.id).map_or(&[][..], |(_, leader)| &leader.voters);
-            let staying = replicas(report, shard.id).filter(|(host, _)| voters.contains(host) && !hosts.contains(host));
-            staying.count() > voters.len() / 2
-        };
+        let keeps_majority = |shard: &ShardEntry| spare_voters(report, shard.id, |it| !hosts.contains(&it)).is_some();
         let is_in_rack = |drive: &&DriveId| map.drive(**drive).is_some_and(|drive| hosts.contains(&drive.host));
         let has_too_many_chunks =
             |group: &&PlacementGroup| group.drives.iter().filter(is_in_rack).count() > group.geometry.parity.into();

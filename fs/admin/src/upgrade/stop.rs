@@ -16,7 +16,7 @@ use forebay_wire::map::{ClusterMap, HostState};
 use futures::future::join_all;
 
 use super::{HOST_TIMEOUT, report};
-use crate::status::margin::{is_up, leader, replicas, spare_slots, used_groups, weaknesses, without};
+use crate::status::margin::{is_up, leader, replicas, spare_slots, spare_voters, used_groups, weaknesses, without};
 use crate::status::slots::repairable_and_lost;
 use crate::status::{LOST_DATA_REMEDY, collect_hosts};
 
@@ -75,8 +75,7 @@ fn metadata(before: &ClusterStatus, after: &ClusterStatus, without: &ClusterMap)
         };
         let caught_up = replicas(after, shard).filter(|(_, replica)| replica.applied >= earlier.applied);
         let caught_up: Vec<HostId> = caught_up.map(|(host, _)| host).collect();
-        let staying = now.voters.iter().filter(|voter| caught_up.contains(voter) && is_up(without, **voter));
-        if staying.count() <= now.voters.len() / 2 {
+        if spare_voters(after, shard, |host| caught_up.contains(&host) && is_up(without, host)).is_none() {
             weak += 1;
             lacking.extend(now.voters.iter().copied().filter(|voter| !caught_up.contains(voter)));
         }

@@ -1,7 +1,6 @@
 //! What a [`Recovery`] does besides storing, if another program is to continue the killed client's session.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 impl Recovery {
     /// Keeps all of the killed client's leases, and so whatever was cached under them, valid for as long as it runs. Other
     /// nodes wait meanwhile. [`Self::store`] gives most of these leases up.
-    pub async fn renew_leases(&self) -> Infallible {
+    pub async fn renew_leases(&self) -> ! {
         join_all(self.registrations.iter().map(|(shard, number)| self.renew(*shard, *number))).await;
         std::future::pending().await
     }

@@ -1,6 +1,7 @@
 //! Hedged reads: races a slow drive against reconstruction from the other chunks.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::mem::DropGuard;
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,21 +11,6 @@ use forebay_wire::map::DriveClass;
 use tokio::time::Instant;
 
 use super::{ChunkFailure, ReadError, Stripes};
-
-/// Guard that records a read's latency when the drive replies or the reader stops waiting.
-struct Timing<'a> {
-    hedge_policy: &'a Mutex<HedgePolicy>,
-    drive: DriveId,
-    blocks: u32,
-    since: Instant,
-}
-
-impl Drop for Timing<'_> {
-    fn drop(&mut self) {
-        let nanos = self.since.elapsed().as_nanos() as u64;
-        self.hedge_policy.lock().unwrap_or_else(PoisonError::into_inner).took(self.drive, self.blocks, nanos);
-    }
-}
 
 impl Stripes {
     fn hedge_policy(&self, class: DriveClass) -> MutexGuard<'_, HedgePolicy> {
@@ -45,7 +31,11 @@ impl Stripes {
         {
             return Ok(rebuilt);
         }
-        let timing = Timing { hedge_policy: &self.hedge_policy[class as usize], drive, blocks, since: Instant::now() };
+        // The latency counts until the drive replies or the reader stops waiting.
+        let timing = DropGuard::new(Instant::now(), |since| {
+            let nanos = since.elapsed().as_nanos() as u64;
+            self.hedge_policy(class).took(drive, blocks, nanos);
+        });
         tokio::pin!(sent);
         let waited = match hedge_delay {
             HedgeDelay::For(nanos) => tokio::time::timeout(Duration::from_nanos(nanos), &mut sent).await.ok(),

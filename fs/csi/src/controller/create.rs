@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use forebay_client::Cluster;
-use forebay_types::{Attr, Cred, FileKind, LifetimeClass, Owner, TierId};
+use forebay_types::{Attr, Backoff, Cred, FileKind, LifetimeClass, Owner, TierId};
 use forebay_wire::meta::{NewNode, SetAttr, XattrWhen};
 use forebay_wire::tier::TaskSpec;
 
@@ -21,25 +21,26 @@ pub const OF_KUBERNETES: &str = "csi.storage.k8s.io/";
 const QUOTA_PATIENCE: Duration = Duration::from_secs(60);
 const QUOTA_POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// The first and the longest pause before a fill that has failed is continued.
-const FILL_PAUSES: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(3600));
+/// The pauses before a fill that has failed is continued.
+const FILL_BACKOFF: Backoff = Backoff::from_millis(30_000, 3_600_000);
+const FORGET_FAILURE_AFTER: Duration = Duration::from_hours(2);
 
 /// The volumes whose fill has failed, each with the error, its time and the pause.
 #[derive(Default)]
-pub(super) struct FailedFills(Mutex<BTreeMap<String, (Status, Instant, Duration)>>);
+pub(super) struct FailedFills(Mutex<BTreeMap<String, (Status, Instant, Backoff)>>);
 
 impl FailedFills {
     /// Repeats the last error during its pause.
     fn check(&self, name: &str) -> Result<()> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.get(name).filter(|(_, at, pause)| at.elapsed() < *pause).map_or(Ok(()), |(status, ..)| Err(status.clone()))
+        all.get(name).filter(|(_, at, it)| at.elapsed() < it.pause()).map_or(Ok(()), |(status, ..)| Err(status.clone()))
     }
 
     fn note(&self, name: &str, status: &Status) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, (_, at, _)| at.elapsed() < 2 * FILL_PAUSES.1);
-        let pause = all.get(name).map_or(FILL_PAUSES.0, |(.., pause)| FILL_PAUSES.1.min(2 * *pause));
-        all.insert(name.to_owned(), (status.clone(), Instant::now(), pause));
+        all.retain(|_, (_, at, _)| at.elapsed() < FORGET_FAILURE_AFTER);
+        let backoff = all.get(name).map_or(FILL_BACKOFF, |(.., backoff)| backoff.after(1));
+        all.insert(name.to_owned(), (status.clone(), Instant::now(), backoff));
     }
 }
 

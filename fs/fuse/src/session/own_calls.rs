@@ -3,6 +3,7 @@
 //! Such a wait can be uninterruptible, and `execve` waits for every thread to exit. So a process that has stopped
 //! reading requests must have no such call running when it executes another program.
 
+use std::mem::DropGuard;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -25,20 +26,15 @@ fn calls() -> MutexGuard<'static, Calls> {
 
 /// Runs such a call. Blocks first while calls are [held back](hold).
 pub fn run<T>(call: impl FnOnce() -> T) -> T {
-    struct Running;
-    impl Drop for Running {
-        fn drop(&mut self) {
-            let mut calls = calls();
-            calls.running -= 1;
-            calls.busy_since = calls.busy_since.filter(|_| calls.running > 0);
-        }
-    }
-    let _running = {
-        let mut calls = RELEASED.wait_while(calls(), |calls| calls.is_held).unwrap_or_else(PoisonError::into_inner);
-        calls.running += 1;
-        calls.busy_since.get_or_insert_with(Instant::now);
-        Running
-    };
+    let mut before = RELEASED.wait_while(calls(), |calls| calls.is_held).unwrap_or_else(PoisonError::into_inner);
+    before.running += 1;
+    before.busy_since.get_or_insert_with(Instant::now);
+    drop(before);
+    let _running = DropGuard::new((), |()| {
+        let mut calls = calls();
+        calls.running -= 1;
+        calls.busy_since = calls.busy_since.filter(|_| calls.running > 0);
+    });
     call()
 }
 

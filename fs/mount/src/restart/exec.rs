@@ -99,7 +99,7 @@ fn stop_signals() -> SigSet {
 /// Not `prctl::get_name` of nix 0.31, which lets the kernel write through a shared reference: an optimised build gets zeros.
 fn process_name() -> io::Result<CString> {
     let line = std::fs::read("/proc/self/comm")?;
-    Ok(CString::new(line.strip_suffix(b"\n").unwrap_or(&line))?)
+    Ok(CString::new(line.trim_suffix(b"\n"))?)
 }
 
 impl Handover {

@@ -6,7 +6,6 @@
 //! An invalidation can block on a request that the paused readers have not taken. The daemon then serves again for a
 //! moment, and makes another attempt.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use forebay_client::Suspension;
@@ -52,7 +51,7 @@ fn busy(what: impl Into<String>, time: Duration) -> Refusal {
 }
 
 /// Executes the program that `request` asks for. Returns only if the mount stays with this program.
-pub(crate) async fn hand_over(mount: &Mount, request: Request, call: &Call) -> Result<Infallible, Refusal> {
+pub(crate) async fn hand_over(mount: &Mount, request: Request, call: &Call) -> Result<!, Refusal> {
     let program = match request.heir {
         Some(heir) if heir.matches(&mount.request) => Program::relay()?,
         Some(_) => return Err(Refusal::OtherMount),
@@ -104,7 +103,7 @@ impl Paused {
     }
 }
 
-async fn attempt(mount: &Mount, program: &Program, call: &Call, blocked_after: Duration) -> Result<Infallible, Stop> {
+async fn attempt(mount: &Mount, program: &Program, call: &Call, blocked_after: Duration) -> Result<!, Stop> {
     const HOOKS: Stop = Stop::Again("a Prolog or an Epilog, or the flush of a job that has ended");
     let _hooks = match &mount.node {
         Some(node) => Some(node.pause(BETWEEN_ATTEMPTS).await.ok_or(HOOKS)?),

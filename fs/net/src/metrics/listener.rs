@@ -1,6 +1,5 @@
 //! An HTTP listener that serves only `GET /metrics`, within fixed limits.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -85,7 +84,7 @@ impl MetricsListener {
     }
 }
 
-async fn respond<F: Future<Output = Page>>(page: Result<F, StatusCode>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn respond<F: Future<Output = Page>>(page: Result<F, StatusCode>) -> Result<Response<Full<Bytes>>, !> {
     let (status, text) = match page {
         Ok(page) => (StatusCode::OK, page.await.into_text()),
         Err(status) => (status, "only GET /metrics is served here\n".to_owned()),

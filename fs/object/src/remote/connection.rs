@@ -6,6 +6,7 @@
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use forebay_types::Backoff;
 use forebay_wire::store::StoreSettings;
 use forebay_wire::tier::TierError;
 
@@ -19,8 +20,7 @@ use super::upload::Conditions;
 use super::{RemoteTier, lock};
 
 const HEALTH_CHECK_EVERY: Duration = Duration::from_secs(2);
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::from_millis(100, 5_000);
 /// Failures in a row, not counting failovers, after which a brief retry ends.
 const BRIEF_FAILURES: u32 = 4;
 const BRIEF_TIME: Duration = Duration::from_secs(15);
@@ -110,7 +110,7 @@ impl RemoteTier {
     where
         F: Future<Output = Result<T, Fault>>,
     {
-        let (started, mut pause) = (Instant::now(), FIRST_PAUSE);
+        let (started, mut backoff) = (Instant::now(), BACKOFF);
         let (mut failures, mut failovers) = (0, 0);
         loop {
             let connection = self.connection();
@@ -143,8 +143,7 @@ impl RemoteTier {
                 return Err(fault);
             }
             tracing::debug!(%fault, "a request to a cold tier will be retried");
-            tokio::time::sleep(jittered(pause)).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(jittered(backoff.failed())).await;
         }
     }
 }

@@ -12,13 +12,14 @@ use forebay_consensus::StoredLog;
 use forebay_env::Durability;
 use forebay_net::{Role, call_cluster};
 use forebay_storage::drive;
+use forebay_storage::kv::OpenError;
 use forebay_types::HostId;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 use forebay_wire::recovery::{RecoveryStep, StoredReplica};
 
-use super::{HostConfig, Inner, identity, store};
+use super::{HostConfig, HostError, Inner, identity, store};
 use crate::drives::found::RECOVERY_FILE;
 
 /// The file with the hosts' addresses, one per line.
@@ -92,14 +93,13 @@ fn create(dir: &Path, Survey { me, map, level, replicas }: &Survey) -> anyhow::R
     Ok(std::fs::remove_file(dir.join(MARK))?)
 }
 
-/// Marks the store for replacement if RocksDB has reported damage with `error`. Returns whether the mark is new.
-pub fn mark_if_damaged(dir: &Path, error: &str) -> bool {
-    is_damage(error) && !dir.join(MARK).exists() && std::fs::write(dir.join(MARK), error).is_ok()
+/// Marks the store for replacement if damage has kept the host from starting. Returns whether the mark is new.
+pub(crate) fn mark_if_damaged(dir: &Path, error: &HostError) -> bool {
+    matches!(error, HostError::Damaged(_) | HostError::Open(OpenError::Damaged { .. })) && mark(dir, &error.to_string())
 }
 
-fn is_damage(error: &str) -> bool {
-    // RocksDB reports no corruption if `CURRENT` names a manifest that is not there.
-    error.contains("Corruption: ") || error.contains("meta/MANIFEST") && error.contains("No such file or directory")
+fn mark(dir: &Path, error: &str) -> bool {
+    !dir.join(MARK).exists() && std::fs::write(dir.join(MARK), error).is_ok()
 }
 
 /// Replaces the store if it is marked or missing. If that is not safe, the host tries the store as it is.
@@ -131,9 +131,9 @@ impl Inner {
                 if peers != written && tokio::fs::write(dir.join(PEERS), &peers).await.is_ok() {
                     written = peers;
                 }
-                if let Some(failure) = member.metadata.failure().filter(|failure| is_damage(failure))
+                if let Some(failure) = member.metadata.failure().filter(|_| self.kv.is_damaged())
                     && survey(&self.config).await.is_ok()
-                    && mark_if_damaged(dir, &failure)
+                    && mark(dir, &failure)
                 {
                     return;
                 }

@@ -53,8 +53,13 @@ pub(crate) fn open(dir: &Path) -> Result<Arc<dyn Store>, HostError> {
     }
     make_private(dir, &path)?;
     let kv = RocksKv::open(&path)?;
-    check_format(&path, kv.get(FORMAT_KEY)?)?;
+    check_format(&path, kv.get(FORMAT_KEY).map_err(|error| blame(&kv, error.into()))?)?;
     Ok(Arc::new(kv))
+}
+
+/// Attributes a failed start to the store, if that has reported damage.
+pub(super) fn blame(kv: &dyn Store, error: HostError) -> HostError {
+    if kv.is_damaged() { HostError::Damaged(Box::new(error)) } else { error }
 }
 
 /// Returns the level that a program must support to open the store.

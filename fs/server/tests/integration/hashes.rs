@@ -9,7 +9,6 @@ use forebay_s3_server::Mock;
 use forebay_testbed::directories::{directory, make};
 use forebay_testbed::files::pattern;
 use forebay_testbed::{FILESYSTEM, Plan, Testbed};
-use forebay_tier::expected::is_damaged;
 use forebay_tier::exports::{MANIFEST, MARKER};
 use forebay_tier::manifest::Manifest;
 use forebay_tier::origin::{self, Origin};
@@ -145,13 +144,13 @@ impl World {
 
 #[track_caller]
 fn assert_damaged(ended: &Progress) {
-    assert!(matches!(&ended.state, TaskState::Failed(error) if is_damaged(error)), "{ended:?}");
+    assert!(matches!(&ended.state, TaskState::Failed(TierError::Damaged { .. })), "{ended:?}");
 }
 
 #[track_caller]
 fn assert_refused(read: Result<Vec<u8>, ClientError>) {
     let read = read.map(|data| data.len());
-    assert!(matches!(&read, Err(ClientError::Tier(error)) if is_damaged(error)), "{read:?}");
+    assert!(matches!(&read, Err(ClientError::Tier(TierError::Damaged { .. }))), "{read:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

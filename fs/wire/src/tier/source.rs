@@ -48,7 +48,7 @@ pub struct LinkScope {
 impl LinkScope {
     /// Whether the rules allow `url` and everything below it.
     pub fn allows(&self, url: &str) -> bool {
-        let directory = format!("{}/", url.strip_suffix('/').unwrap_or(url));
+        let directory = format!("{}/", url.trim_suffix('/'));
         let is_granted = |place: &str| self.granted.iter().any(|grant| place.starts_with(grant.as_str()));
         self.protected.iter().all(|root| match directory.starts_with(root.as_str()) {
             true => is_granted(&directory),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_control::node::FaultClass;
 use forebay_control::stager::Problem;
-use forebay_types::Uuid;
+use forebay_types::{Backoff, Uuid};
 use forebay_wire::tier::Donor;
 use forebay_wire::tier::{Progress, TaskState};
 
@@ -191,7 +191,7 @@ impl Catalog {
     fn failed(&mut self, now: Millis, id: Uuid, problem: Problem, policy: &Policy) {
         self.edit(id, |dataset| {
             let (first, longest) = policy.backoff_ms;
-            let pause = first.saturating_mul(1 << dataset.tries.min(20)).clamp(1, longest.max(1));
+            let pause = Backoff::from_millis(first, longest).after(dataset.tries).pause_ms().max(1);
             dataset.tries = dataset.tries.saturating_add(1);
             dataset.retry_at_ms = now + if problem.class == FaultClass::User { longest.max(1) } else { pause };
             if dataset.residency == Residency::Removing {

@@ -217,7 +217,7 @@ fn tails(folder: &Path) -> String {
     let tail = |path: &Path| {
         let text = String::from_utf8_lossy(&fs::read(path).ok()?).into_owned();
         let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
-        let name = path.strip_prefix(folder).unwrap_or(path).display();
+        let name = path.trim_prefix(folder).display();
         let last = lines[lines.len().saturating_sub(TAIL)..].iter();
         Some(last.map(|line| format!("{name}: {line}\n")).collect::<String>())
     };

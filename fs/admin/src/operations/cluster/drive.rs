@@ -177,6 +177,6 @@ impl Operation for Remove {
 }
 
 fn parse_drive(text: &str) -> Result<DriveId, String> {
-    let number = text.strip_prefix("drive-").unwrap_or(text).parse();
+    let number = text.trim_prefix("drive-").parse();
     number.map(DriveId).map_err(|_| format!("'{text}' is not a drive name; use the form drive-7"))
 }

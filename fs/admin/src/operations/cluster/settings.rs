@@ -99,7 +99,7 @@ fn percent_or_none(text: &str) -> Result<u8, String> {
 }
 
 fn percent_or(text: &str, zero: &str) -> Result<u8, String> {
-    let number = || text.strip_suffix('%').unwrap_or(text).trim().parse().ok();
+    let number = || text.trim_suffix('%').trim().parse().ok();
     match text {
         _ if text == zero => Ok(0),
         _ => {

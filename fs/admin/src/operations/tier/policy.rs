@@ -119,7 +119,7 @@ pub(crate) fn age_s(text: &str) -> Result<u64, String> {
 }
 
 fn percent(text: &str) -> Result<u8, String> {
-    let number = text.strip_suffix('%').unwrap_or(text).trim().parse::<u8>().ok();
+    let number = text.trim_suffix('%').trim().parse::<u8>().ok();
     number.filter(|percent| *percent < 100).ok_or_else(|| "give a whole percentage below 100%, such as 80%".to_owned())
 }
 

@@ -14,7 +14,7 @@ pub struct Profile(BTreeMap<String, String>);
 impl Profile {
     fn set(&mut self, name: &str, value: &str) {
         let name: String = name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect();
-        self.0.insert(name.strip_prefix("aws").unwrap_or(&name).to_owned(), value.to_owned());
+        self.0.insert(name.trim_prefix("aws").to_owned(), value.to_owned());
     }
 
     /// Returns the first value that is not empty among those with these names.
@@ -104,7 +104,7 @@ fn ini(text: &str) -> Result<BTreeMap<String, Profile>, String> {
             let line = text.lines().take_while(|line| line.trim() != name).count() + 1;
             return Err(format!("has no '=' in line {line}: write access_key=... and secret_key=..."));
         };
-        let section = unquoted(section.strip_prefix("profile ").unwrap_or(&section));
+        let section = unquoted(section.trim_prefix("profile "));
         let section = if section.eq_ignore_ascii_case(DEFAULT) { DEFAULT } else { section };
         let profile = profiles.entry(section.to_owned()).or_default();
         let bare = without_command(&name);

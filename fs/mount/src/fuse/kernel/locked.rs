@@ -4,6 +4,7 @@
 //! goes to the shards waits for the delegations of its directories to end. If ending them waited for the kernel in
 //! turn, the two would deadlock.
 
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::task::Poll;
 
@@ -14,9 +15,6 @@ use tokio::sync::watch;
 #[derive(Default)]
 pub(super) struct Locked(watch::Sender<Vec<InodeId>>);
 
-/// Keeps one request's directories in the list until the request completes or is dropped.
-struct LockedDirsGuard<'a>(&'a Locked, Vec<InodeId>);
-
 impl Locked {
     /// Runs a request. Calls `dirs` for its locked directories only if it has to wait.
     pub async fn during<T>(&self, dirs: impl FnOnce() -> Vec<InodeId>, work: impl Future<Output = T>) -> T {
@@ -24,8 +22,8 @@ impl Locked {
         if let Poll::Ready(done) = std::future::poll_fn(|task| Poll::Ready(work.as_mut().poll(task))).await {
             return done;
         }
-        let noted = LockedDirsGuard(self, dirs());
-        self.0.send_modify(|all| all.extend(&noted.1));
+        let dirs = DropGuard::new(dirs(), |dirs| self.unlock(&dirs));
+        self.0.send_modify(|all| all.extend(&*dirs));
         work.await
     }
 
@@ -34,12 +32,9 @@ impl Locked {
         // Fails only if the sender is dropped, and `self` borrows it.
         let _ = self.0.subscribe().wait_for(|all| all.contains(&dir)).await;
     }
-}
 
-impl Drop for LockedDirsGuard<'_> {
-    fn drop(&mut self) {
-        let Self(Locked(all), own) = self;
-        all.send_modify(|all| {
+    fn unlock(&self, own: &[InodeId]) {
+        self.0.send_modify(|all| {
             for dir in own {
                 if let Some(at) = all.iter().position(|known| known == dir) {
                     all.swap_remove(at);
