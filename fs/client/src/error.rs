@@ -141,3 +141,19 @@ impl ClientError {
         matches!(self, Self::Net(NetError::Auth { failure: forebay_net::AuthFailure::Revoked, .. }))
     }
 }
+
+/// Turns the error for an inode that has been removed, or whose snapshot has been deleted, into `None`.
+pub fn unless_gone<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match result {
+        Err(ClientError::Posix(Errno::NoEntry | Errno::Stale)) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Turns the error for a path that does not exist into `None`.
+pub fn absent_is_none<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match result {
+        Err(ClientError::Posix(Errno::NoEntry | Errno::NotDirectory)) => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -6,7 +6,7 @@
 //! drive format.
 //!
 //! Calls that applications do not make are on borrowed handles: [`Filesystem::quota`], [`Filesystem::checker`] and
-//! [`Filesystem::mover`]. [`Filesystem::snapshot`] reads a snapshot.
+//! [`Filesystem::mover`]. [`Filesystem::snapshot`] reads a snapshot, and a [`Tree`] walks either.
 //!
 //! Metadata is cached only under leases, and [`InvalidationListener`] is notified when one ends. A read therefore sees every write
 //! that completed before it on any node. A file is written back under an exclusive lease, and written through when
@@ -47,6 +47,7 @@ mod shard;
 mod snapshot;
 mod space;
 mod stripe;
+mod walk;
 mod write;
 mod write_back;
 
@@ -58,7 +59,7 @@ pub use admin::snapshots::SnapshotWork;
 pub use admin::task::TaskRun;
 pub use cluster::{ClientOptions, Cluster};
 pub use dedup::Author;
-pub use error::ClientError;
+pub use error::{ClientError, absent_is_none, unless_gone};
 pub use file::fence::{Holders, Lineage, LockListener, LostLock};
 pub use file::shape::Allocation;
 pub use file::wall_clock;
@@ -77,5 +78,6 @@ pub use recovery::Recovery;
 pub use session::export_rule::ExportStatus;
 pub use snapshot::SnapshotReader;
 pub use snapshot::mismatches::SnapshotMismatches;
+pub use walk::{Listing, Tree, Walk, WalkPage};
 pub use write::Writer;
 pub use write_back::Written;

@@ -15,9 +15,9 @@ use forebay_types::{Attr, Cred, FsId, InodeId, ShardId};
 use forebay_wire::meta::{DirEntry, MetaReply, ReadOp, SnapshotInode, SnapshotRead, SnapshotReply};
 use forebay_wire::tier::ColdFile;
 
-use crate::ClientError;
 use crate::filesystem::Filesystem;
 use crate::namespace::expect_attr;
+use crate::{ClientError, Tree};
 
 /// Reads one snapshot, whose root is [`InodeId::ROOT`]. Cheap to clone; clones share the cached extents.
 ///
@@ -40,6 +40,10 @@ impl SnapshotReader {
     /// The snapshot's id.
     pub fn id(&self) -> FsId {
         self.fs.id()
+    }
+
+    pub fn tree(&self) -> Tree<'_> {
+        Tree::new(&self.fs.names, false)
     }
 
     /// Looks up a name.

@@ -110,9 +110,8 @@ async fn keep_private(work: &Work, tier: &Tier, prefix: &str, into: InodeId) -> 
     }
     let close = |fs: Filesystem| {
         async move {
-            let (entries, _) = fs.readdir(&Cred::ROOT, into, 0, 3, false).await?;
+            let is_new = fs.tree().is_empty(into).await? && into != InodeId::ROOT;
             let mode = fs.getattr(into).await?.mode;
-            let is_new = into != InodeId::ROOT && entries.iter().all(|entry| matches!(&entry.name[..], b"." | b".."));
             if is_new && mode & 0o007 != 0 {
                 fs.set(&Cred::ROOT, into, SetAttr { mode: Some(mode & !0o077), ..SetAttr::default() }).await?;
             }

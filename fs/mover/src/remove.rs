@@ -5,6 +5,7 @@
 
 mod batches;
 
+use forebay_client::Listing;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::{DirEntry, RenameHow};
 use forebay_wire::tier::TierError;
@@ -32,8 +33,8 @@ struct Level {
     path: String,
     rounds: u32,
     below: Vec<DirEntry>,
-    after: u64,
-    last: bool,
+    /// The entries that have not been read yet.
+    rest: Option<Listing>,
     /// Whether [`batches`] have been tried.
     is_batched: bool,
     rights: Rights,
@@ -78,19 +79,8 @@ fn is_refused(error: &TierError) -> bool {
 impl Level {
     fn new(parent: InodeId, name: Vec<u8>, ino: InodeId, above: &str, rights: Rights) -> Self {
         let path = forebay_tier::name::join(above, &String::from_utf8_lossy(&name));
-        Self {
-            parent,
-            name,
-            ino,
-            path,
-            rounds: 0,
-            below: Vec::new(),
-            after: 0,
-            last: false,
-            is_batched: false,
-            rights,
-            is_kept: false,
-        }
+        let (below, rest) = (Vec::new(), Some(Listing::with_attrs(ino, PAGE)));
+        Self { parent, name, ino, path, rounds: 0, below, rest, is_batched: false, rights, is_kept: false }
     }
 }
 
@@ -111,8 +101,8 @@ pub(crate) async fn run(work: &Work, parent: InodeId, name: &str) -> Result<(), 
         if let Some(entry) = level.below.pop() {
             let next = enter(work, level, entry, (&attr, above.is_empty())).await?;
             levels.extend(next);
-        } else if !level.last {
-            empty(work, level, &mut batches).await?;
+        } else if let Some(at) = level.rest {
+            empty(work, level, at, &mut batches).await?;
         } else if let Some(above) = above.last_mut() {
             if remove_directory(work, above.rights.cred(), level).await? {
                 above.is_kept |= level.is_kept;
@@ -159,26 +149,21 @@ async fn set_aside(work: &Work, top: &Level) -> Result<(), TierError> {
 }
 
 /// Unlinks the files in one page of a directory, and queues its subdirectories.
-async fn empty(work: &Work, level: &mut Level, batches: &mut Batches) -> Result<(), TierError> {
-    let (cred, dir, after) = (level.rights.cred(), level.ino, level.after);
-    let read = |fs: forebay_client::Filesystem| async move { fs.readdir(cred, dir, after, PAGE, true).await };
-    let (entries, end) = match work.retry_on_fs(&level.path, read).await {
-        Err(error) if is_gone(&error) => (Vec::new(), true),
-        Err(error) if is_refused(&error) => (Vec::new(), true),
+async fn empty(work: &Work, level: &mut Level, at: Listing, batches: &mut Batches) -> Result<(), TierError> {
+    let (cred, dir) = (level.rights.cred(), level.ino);
+    let read = |fs: forebay_client::Filesystem| async move { fs.tree().as_user(cred).read(at).await };
+    let (entries, rest) = match work.retry_on_fs(&level.path, read).await {
+        Err(error) if is_gone(&error) || is_refused(&error) => (Vec::new(), None),
         page => page?,
     };
-    let files = entries.iter().filter(|entry| entry.kind != FileKind::Directory).count();
-    if files >= LARGE_FILES && !level.is_batched {
+    let (below, files): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.kind == FileKind::Directory);
+    if files.len() >= LARGE_FILES && !level.is_batched {
         level.is_batched = true;
         batches.unlink_files(work, cred, dir).boxed().await;
         // The next call reads what is left of this page.
         return Ok(());
     }
-    level.last = end || entries.is_empty();
-    level.after = entries.last().map_or(after, |entry| entry.cookie);
-    let entries = entries.into_iter().filter(|entry| !matches!(&entry.name[..], b"." | b".."));
-    let (below, files): (Vec<_>, Vec<_>) = entries.partition(|entry| entry.kind == FileKind::Directory);
-    level.below = below;
+    (level.below, level.rest) = (below, rest);
     let path = &level.path;
     let unlinking = files.into_iter().map(|entry| {
         let unlinking = async move {
@@ -233,7 +218,7 @@ async fn remove_directory(work: &Work, cred: &Cred, level: &mut Level) -> Result
     match work.retry_on_fs(&level.path, |fs| async move { fs.rmdir(cred, parent, name).await }).await {
         Err(TierError::Filesystem { errno: Errno::NotEmpty, .. }) if level.rounds < ROUNDS => {
             level.rounds += 1;
-            (level.after, level.last) = (0, false);
+            level.rest = Some(Listing::with_attrs(level.ino, PAGE));
             return Ok(false);
         }
         // The tree's owner may be unable to list it.

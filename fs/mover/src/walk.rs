@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use forebay_client::Listing;
 use forebay_tier::hold;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::DirEntry;
@@ -52,9 +53,8 @@ impl WalkOptions {
 /// A directory on the walk's stack.
 struct Level {
     found: Found,
-    after: u64,
     page: VecDeque<DirEntry>,
-    last: bool,
+    rest: Option<Listing>,
 }
 
 /// Visits `root` and everything below it, with bounded concurrency. `visit` reports its own failures.
@@ -96,14 +96,17 @@ async fn walk(
         match next.take() {
             Some(found) if found.attr.kind == FileKind::Directory && !enters(&found.path) => {}
             Some(mut found) if found.attr.kind == FileKind::Directory => match enter(work, &how, &mut found).await {
-                Ok(()) => levels.push(Level { found, after: 0, page: VecDeque::new(), last: false }),
+                Ok(()) => {
+                    let rest = Some(Listing::with_attrs(found.attr.ino, PAGE));
+                    levels.push(Level { found, page: VecDeque::new(), rest });
+                }
                 Err(error) => work.failed(error),
             },
             Some(found) => drop(sender.send(found).await),
             None => {}
         }
         let Some(level) = levels.last_mut() else { return Ok(()) };
-        if level.page.is_empty() && !level.last {
+        if level.page.is_empty() {
             fill(work, &how, level).await;
         }
         match level.page.pop_front() {
@@ -113,7 +116,7 @@ async fn walk(
                     found.parents = levels.iter().map(|level| level.found.attr.mode).collect();
                 }
             }
-            None if level.last => {
+            None if level.rest.is_none() => {
                 if let Some(level) = levels.pop() {
                     drop(sender.send(level.found).await);
                 }
@@ -162,31 +165,21 @@ pub(crate) async fn holder(work: &Work, path: &str, ino: InodeId) -> Result<Opti
     Ok(hold::holder(names.iter().map(|name| &name[..])))
 }
 
-/// Reads the next page of a directory. An unreadable directory fails the task, but the walk continues.
+/// Reads the next page of a directory, if any. An unreadable directory fails the task, but the walk continues.
 async fn fill(work: &Work, how: &WalkOptions, level: &mut Level) {
-    let (dir, owner, after) = (level.found.attr.ino, level.found.attr.uid, level.after);
-    let read = |fs: forebay_client::Filesystem| {
-        let cred = how.cred.clone();
-        async move {
-            // Listing needs only read permission, but the files of another user's directory also need search permission.
-            if after == 0 && cred.uid != 0 && cred.uid != owner {
-                fs.lookup(&cred, dir, b".").await?;
-            }
-            fs.readdir(&cred, dir, after, PAGE, true).await
+    let Some(at) = level.rest.take() else { return };
+    let (cred, dir, owner) = (&how.cred, level.found.attr.ino, level.found.attr.uid);
+    let read = |fs: forebay_client::Filesystem| async move {
+        // Listing needs only read permission, but the files of another user's directory also need search permission.
+        if at.is_at_start() && cred.uid != 0 && cred.uid != owner {
+            fs.lookup(cred, dir, b".").await?;
         }
+        fs.tree().as_user(cred).read(at).await
     };
     match work.retry_on_fs(&level.found.path, read).await {
-        Ok((entries, end)) => {
-            level.last = end || entries.is_empty();
-            level.after = entries.last().map_or(after, |entry| entry.cookie);
-            level.page = entries.into_iter().filter(|entry| !matches!(&entry.name[..], b"." | b"..")).collect();
-        }
-        Err(error) => {
-            level.last = true;
-            if !is_gone(&error) {
-                work.failed(error);
-            }
-        }
+        Ok((entries, rest)) => (level.page, level.rest) = (entries.into(), rest),
+        Err(error) if is_gone(&error) => {}
+        Err(error) => work.failed(error),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use forebay_client::{ClientError, Filesystem};
+use forebay_client::{ClientError, Filesystem, Listing};
 use forebay_tier::evict::policy::{Observed, RECALLED_XATTR, STAGER_DIRECTORIES, idle_s};
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, ShardId, Timestamp, frozen};
 use forebay_wire::meta::{FsckRead, FsckReply};
@@ -118,14 +118,15 @@ struct Cursor {
     path: Vec<u8>,
     /// Whether `dir` is still the root, from which `path` must be resolved.
     is_start: bool,
-    after: u64,
+    /// `None` until the directory has been entered.
+    rest: Option<Listing>,
     recalled: Timestamp,
 }
 
 impl Cursor {
     fn towards(path: &[u8]) -> Self {
         let path = names_of(path).flat_map(|name| [b"/", name]).flatten().copied().collect();
-        Self { dir: InodeId::ROOT, path, is_start: true, after: 0, recalled: Timestamp::default() }
+        Self { dir: InodeId::ROOT, path, is_start: true, rest: None, recalled: Timestamp::default() }
     }
 
     /// Reads the directory's extended attributes, and for a start those above it. Returns `false` if it is skipped.
@@ -201,22 +202,22 @@ impl Walk {
     /// Reads one page of a directory. Returns its regular files, and where the walk continues.
     async fn page(&self, fs: &Filesystem, mut cursor: Cursor) -> Result<(Vec<File>, Vec<Cursor>), ClientError> {
         let (mut files, mut cursors) = (Vec::new(), Vec::new());
-        if cursor.after == 0 && !cursor.enter(fs, self.skips, &self.exempt).await? {
+        if cursor.rest.is_none() && !cursor.enter(fs, self.skips, &self.exempt).await? {
             return Ok((files, cursors));
         }
-        let Cursor { dir, after, recalled, .. } = cursor;
-        let (entries, end) = fs.readdir(&Cred::ROOT, dir, after, PAGE, true).await?;
-        if let Some(last) = entries.last().filter(|_| !end) {
-            cursors.push(Cursor { after: last.cookie, ..cursor.clone() });
+        let Cursor { dir, rest, recalled, .. } = cursor;
+        let (entries, rest) = fs.tree().read(rest.unwrap_or(Listing::with_attrs(dir, PAGE))).await?;
+        if rest.is_some() {
+            cursors.push(Cursor { rest, ..cursor.clone() });
         }
         for entry in entries {
             let path = [&cursor.path[..], b"/", &entry.name].concat();
-            if matches!(&entry.name[..], b"." | b"..") || self.exempt.iter().any(|top| is_within(&path, top)) {
+            if self.exempt.iter().any(|top| is_within(&path, top)) {
                 continue;
             }
             let attr = match (entry.kind, entry.attr) {
                 (FileKind::Directory, _) if !self.skips.has_name(dir, &entry.name) => {
-                    cursors.push(Cursor { dir: entry.ino, path, is_start: false, after: 0, recalled });
+                    cursors.push(Cursor { dir: entry.ino, path, is_start: false, rest: None, recalled });
                     continue;
                 }
                 (FileKind::Regular, None) => unless_gone(fs.getattr(entry.ino).await)?,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use forebay_client::{ClientError, Filesystem, wall_clock};
+use forebay_client::{ClientError, Filesystem, absent_is_none, wall_clock};
 use forebay_control::view::{CONTROL, JOBS};
 use forebay_types::limits::INLINE_MAX;
 use forebay_types::{Attr, ByteRange, Cred, Errno, Extent, FileKind, InodeId, LifetimeClass, Location, Uuid};
@@ -58,20 +58,12 @@ impl Calls {
     }
 
     pub async fn lookup(&self, parent: InodeId, name: &str) -> Result<Option<Attr>, ClientError> {
-        match self.fs.lookup(&ROOT, parent, name.as_bytes()).await {
-            Ok(attr) => Ok(Some(attr)),
-            Err(ClientError::Posix(Errno::NoEntry | Errno::NotDirectory)) => Ok(None),
-            Err(error) => Err(error),
-        }
+        absent_is_none(self.fs.lookup(&ROOT, parent, name.as_bytes()).await)
     }
 
     /// Resolves an absolute path without following symlinks; `None` if it does not exist.
     pub async fn find(&self, path: &str) -> Result<Option<Attr>, ClientError> {
-        match self.fs.resolve(&ROOT, path).await {
-            Ok(attr) => Ok(Some(attr)),
-            Err(ClientError::Posix(Errno::NoEntry | Errno::NotDirectory)) => Ok(None),
-            Err(error) => Err(error),
-        }
+        absent_is_none(self.fs.resolve(&ROOT, path).await)
     }
 
     /// Whether a path holds anything but empty directories. A tree too large to search counts as holding files.

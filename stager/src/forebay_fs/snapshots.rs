@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use forebay_client::{ClientError, Filesystem, SnapshotReader};
+use forebay_client::{ClientError, Filesystem, Listing, SnapshotReader};
 use forebay_control::stager::InputSnapshot;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::cluster::ClusterError;
@@ -91,17 +91,16 @@ async fn count_directory(
     count: &mut Count,
     waiting: &mut Vec<InodeId>,
 ) -> Result<bool, ClientError> {
+    if Instant::now() >= until {
+        return Ok(false);
+    }
     need_read(reader, cred, dir).await?;
-    let mut after = 0;
+    let mut at = Listing::with_attrs(dir, PAGE);
     loop {
-        let (entries, end) = reader.readdir(cred, dir, after, PAGE, true).await?;
+        let (entries, rest) = reader.tree().as_user(cred).read(at).await?;
         for entry in entries {
             if Instant::now() >= until {
                 return Ok(false);
-            }
-            after = entry.cookie;
-            if matches!(&entry.name[..], b"." | b"..") {
-                continue;
             }
             // A listing has no attributes for inodes of other shards, or if the user may not search the directory.
             let attr = match entry.attr {
@@ -111,8 +110,9 @@ async fn count_directory(
             count.add(&attr);
             waiting.extend((attr.kind == FileKind::Directory).then_some(attr.ino));
         }
-        if end || Instant::now() >= until {
-            return Ok(end);
+        match rest {
+            Some(rest) if Instant::now() < until => at = rest,
+            _ => return Ok(rest.is_none()),
         }
     }
 }

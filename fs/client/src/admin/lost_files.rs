@@ -2,15 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, InodeId, StripeId};
+use forebay_types::{Attr, ByteRange, FileKind, InodeId, StripeId};
 use forebay_wire::meta::{MetaCall, MetaReply, StripeCall};
 use forebay_wire::snapshot::{DIRECTORY, SnapshotState};
 
 use super::fsck::Checker;
-use crate::{ClientError, SnapshotReader};
-
-/// Entries per request.
-const PAGE: u32 = 1024;
+use crate::{ClientError, SnapshotReader, WalkPage, unless_gone};
 
 /// A file that cannot be read completely.
 #[derive(Clone, Debug)]
@@ -21,13 +18,6 @@ pub struct LostFile {
     pub attr: Attr,
     /// The bytes in such stripes.
     pub bytes: u64,
-}
-
-fn unless_removed<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
-    match result {
-        Err(ClientError::Posix(Errno::NoEntry | Errno::Stale)) => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 impl Checker<'_> {
@@ -82,20 +72,14 @@ impl Checker<'_> {
         stripes: &BTreeSet<StripeId>,
         found: &mut Vec<LostFile>,
     ) -> Result<(), ClientError> {
-        let mut stack = vec![(InodeId::ROOT, root, 0)];
-        while let Some((dir, above, after)) = stack.pop() {
-            let page = match &snapshot {
-                Some(snapshot) => snapshot.readdir(&Cred::ROOT, dir, after, PAGE, false).await,
-                None => self.fs.readdir(&Cred::ROOT, dir, after, PAGE, false).await,
-            };
-            let Some((entries, is_end)) = unless_removed(page)? else { continue };
-            stack.extend(entries.last().filter(|_| !is_end).map(|last| (dir, above.clone(), last.cookie)));
-            for entry in entries.iter().filter(|entry| !matches!(&entry.name[..], b"." | b"..")) {
+        let mut walk = snapshot.as_ref().map_or(self.fs.tree(), SnapshotReader::tree).walk(InodeId::ROOT, root);
+        while let Some(WalkPage { context: above, entries, .. }) = walk.next().await {
+            for entry in unless_gone(entries)?.unwrap_or_default() {
                 let path = format!("{above}/{}", String::from_utf8_lossy(&entry.name));
                 match entry.kind {
-                    FileKind::Directory => stack.push((entry.ino, path, 0)),
+                    FileKind::Directory => walk.enter(entry.ino, path),
                     FileKind::Regular => {
-                        let lost = unless_removed(self.lost_bytes(snapshot.as_ref(), entry.ino, stripes).await)?;
+                        let lost = unless_gone(self.lost_bytes(snapshot.as_ref(), entry.ino, stripes).await)?;
                         found.extend(lost.filter(|(_, bytes)| *bytes > 0).map(|(attr, bytes)| LostFile {
                             path,
                             attr,

@@ -4,13 +4,11 @@ use forebay_types::{Cred, Errno, FileKind, InodeId, Limits, Owner, Quota, ShardI
 use forebay_wire::meta::{MetaReply, MutateOp, OwnerUsage, QuotaChange, QuotaState, ReadOp};
 use futures::StreamExt;
 
-use crate::ClientError;
 use crate::filesystem::Filesystem;
+use crate::{ClientError, Listing};
 
 /// Number of inodes reassigned concurrently.
 const ASSIGNED_AT_ONCE: usize = 64;
-/// Directory entries per request.
-const NAMES_AT_ONCE: u32 = 1024;
 
 /// A filesystem's quota calls. Obtained from [`Filesystem::quota`].
 #[derive(Clone, Copy)]
@@ -200,27 +198,20 @@ impl Quotas<'_> {
                 continue;
             }
             told += 1;
-            let mut after = 0;
-            loop {
-                let page = match self.fs.readdir(&Cred::ROOT, dir, after, NAMES_AT_ONCE, false).await {
+            let mut pages = self.fs.tree().pages(Listing::names(dir));
+            while let Some(page) = pages.next().await {
+                let entries = match page {
                     // The directory was removed since.
                     Err(ClientError::Posix(Errno::NoEntry)) => break,
                     page => page?,
                 };
-                let (entries, end) = page;
-                let Some(last) = entries.last() else { break };
-                after = last.cookie;
-                let others = entries.iter().filter(|entry| !matches!(&entry.name[..], b"." | b".."));
-                let (dirs, files): (Vec<_>, Vec<_>) = others.partition(|entry| entry.kind == FileKind::Directory);
+                let (dirs, files): (Vec<_>, Vec<_>) = entries.iter().partition(|it| it.kind == FileKind::Directory);
                 todo.extend(dirs.iter().map(|entry| entry.ino));
                 let files: Vec<InodeId> = files.iter().map(|entry| entry.ino).collect();
                 let assigned = files.into_iter().map(|ino| self.assign(ino, from, to));
                 let mut assigned = futures::stream::iter(assigned).buffer_unordered(ASSIGNED_AT_ONCE);
                 while let Some(done) = assigned.next().await {
                     told += u64::from(done?);
-                }
-                if end {
-                    break;
                 }
             }
         }

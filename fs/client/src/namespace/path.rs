@@ -2,10 +2,11 @@
 
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::DirEntry;
+use futures::TryStreamExt;
 
-use crate::ClientError;
 use crate::cluster::RetryBudget;
 use crate::filesystem::Filesystem;
+use crate::{ClientError, Listing, Tree};
 
 /// Maximum depth when walking up to the root. Anything deeper is treated as a cycle.
 const DEPTH_MAX: usize = 4096;
@@ -13,6 +14,11 @@ const DEPTH_MAX: usize = 4096;
 const WALK_BATCH: u32 = 1024;
 
 impl Filesystem {
+    /// Returns a handle that lists directories and walks trees.
+    pub fn tree(&self) -> Tree<'_> {
+        Tree::new(&self.names, true)
+    }
+
     /// Resolves a path from the root. Empty components and a leading `/` are ignored.
     pub async fn resolve(&self, cred: &Cred, path: &str) -> Result<Attr, ClientError> {
         let mut at = self.getattr(self.root()).await?;
@@ -67,30 +73,23 @@ impl Filesystem {
 
     /// Finds a name of `ino` in a directory, giving up after about `most` entries.
     pub(crate) async fn name_in(&self, dir: InodeId, ino: InodeId, most: usize) -> Result<bytes::Bytes, ClientError> {
-        let (mut after, mut searched) = (0, 0);
-        loop {
-            let (entries, end) = self.readdir(&Cred::ROOT, dir, after, WALK_BATCH, false).await?;
+        let (mut pages, mut searched) = (self.tree().pages(Listing::names(dir)), 0);
+        while searched < most
+            && let Some(entries) = pages.try_next().await?
+        {
             searched += entries.len();
-            let own = |entry: &&DirEntry| entry.ino == ino && !matches!(&entry.name[..], b"." | b"..");
-            if let Some(found) = entries.iter().find(own) {
-                return Ok(found.name.clone());
-            }
-            match entries.last() {
-                Some(last) if !end && searched < most => after = last.cookie,
-                _ => return Err(Errno::NoEntry.into()),
+            if let Some(found) = entries.into_iter().find(|entry| entry.ino == ino) {
+                return Ok(found.name);
             }
         }
+        Err(Errno::NoEntry.into())
     }
 
     /// All entries of a directory but `.` and `..`, with attributes.
     pub async fn list(&self, cred: &Cred, dir: InodeId) -> Result<Vec<DirEntry>, ClientError> {
-        let mut all = Vec::new();
-        let mut after = 0;
-        loop {
-            let (entries, end) = self.readdir(cred, dir, after, WALK_BATCH, true).await?;
-            after = entries.last().map_or(after, |entry| entry.cookie);
-            let done = end || entries.is_empty();
-            for mut entry in entries.into_iter().filter(|entry| !matches!(&entry.name[..], b"." | b"..")) {
+        let (mut pages, mut all) = (self.tree().as_user(cred).pages(Listing::with_attrs(dir, WALK_BATCH)), Vec::new());
+        while let Some(entries) = pages.try_next().await? {
+            for mut entry in entries {
                 if entry.attr.is_none() {
                     entry.attr = match self.getattr(entry.ino).await {
                         Ok(attr) => Some(attr),
@@ -100,10 +99,8 @@ impl Filesystem {
                 }
                 all.push(entry);
             }
-            if done {
-                return Ok(all);
-            }
         }
+        Ok(all)
     }
 
     /// Reads up to `limit` bytes of the current version of a small file that may be replaced at any time. `None` if the

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use forebay_client::{ClientError, Filesystem, SnapshotReader};
+use forebay_client::{ClientError, Filesystem, SnapshotReader, WalkPage};
 use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::{DirEntry, NewNode, SetAttr, SetTime, XattrWhen};
 
@@ -12,7 +12,6 @@ use crate::status::{Result, found};
 type Outcome<T> = std::result::Result<T, ClientError>;
 
 const PIECE_BYTES: u64 = 1 << 20;
-const ENTRIES_AT_ONCE: u32 = 1024;
 
 pub enum Origin {
     /// Files share their data with their copies.
@@ -37,25 +36,21 @@ impl Origin {
             self.copy_data(fs, &top, to).await?;
             return Ok(self.copy_attributes(fs, &top, to).await?);
         }
-        let (mut due, mut linked) = (vec![(top, to)], HashMap::new());
-        while let Some((dir, copy)) = due.pop() {
-            let mut after = 0;
+        let tree = if let Self::Snapshot(reader) = self { reader.tree() } else { fs.tree() };
+        let (mut walk, mut linked) = (tree.walk(top.ino, (top, to)), HashMap::new());
+        while let Some(WalkPage { context: (dir, copy), entries, is_last, .. }) = walk.next().await {
             // A pod may delete from a live volume meanwhile.
-            while let Some((entries, end)) =
-                found(either!(self, fs, readdir(&Cred::ROOT, dir.ino, after, ENTRIES_AT_ONCE, false)))?
-            {
-                after = entries.last().map_or(after, |entry| entry.cookie);
-                // A static source may be above the copy.
-                for entry in entries.iter().filter(|entry| !matches!(&entry.name[..], b"." | b"..") && entry.ino != to)
-                {
-                    due.extend(found(self.copy_entry(fs, entry, copy, &mut linked).await)?.flatten());
-                }
-                if end || entries.is_empty() {
-                    break;
+            let entries = found(entries)?.unwrap_or_default();
+            // A static source may be above the copy.
+            for entry in entries.iter().filter(|entry| entry.ino != to) {
+                if let Some(below) = found(self.copy_entry(fs, entry, copy, &mut linked).await)?.flatten() {
+                    walk.enter(entry.ino, below);
                 }
             }
             // Last, so that its entries neither inherit its default ACL nor change its times.
-            found(self.copy_attributes(fs, &dir, copy).await)?;
+            if is_last {
+                found(self.copy_attributes(fs, &dir, copy).await)?;
+            }
         }
         Ok(())
     }

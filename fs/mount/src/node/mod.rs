@@ -28,9 +28,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use forebay_client::{ClientError, Filesystem};
+use forebay_client::{ClientError, Filesystem, absent_is_none};
 use forebay_control::node::{Fault, FaultClass, NodeReply, NodeRequest, NodeStatus};
-use forebay_types::{Attr, Cred, Errno, InodeId};
+use forebay_types::{Attr, Cred, InodeId};
 use forebay_wire::map::HostState;
 use forebay_wire::meta::NewNode;
 use tokio::sync::{mpsc, oneshot};
@@ -169,14 +169,6 @@ impl Service {
         let name = format!("{node}.{mark}");
         self.fs.create(&Cred::ROOT, attempt, name.as_bytes(), NewNode::File, 0o644, false).await?;
         self.fs.sync_names().await
-    }
-}
-
-fn absent_is_none(found: Result<Attr, ClientError>) -> Result<Option<Attr>, ClientError> {
-    match found {
-        Ok(attr) => Ok(Some(attr)),
-        Err(ClientError::Posix(Errno::NoEntry | Errno::NotDirectory)) => Ok(None),
-        Err(error) => Err(error),
     }
 }
 

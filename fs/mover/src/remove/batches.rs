@@ -6,7 +6,7 @@
 //! This is only a fast path, which reports no failure. The caller lists the directory again with the usual session, and
 //! removes whatever is left.
 
-use forebay_client::{ClientError, Filesystem};
+use forebay_client::{ClientError, Filesystem, Listing};
 use forebay_types::{Attr, Cred, FileKind, InodeId};
 use forebay_wire::meta::DirEntry;
 use futures::future::FutureExt;
@@ -58,13 +58,13 @@ impl Batches {
 }
 
 async fn unlink_pages(work: &Work, fs: &Filesystem, cred: &Cred, dir: InodeId) -> Result<(), ClientError> {
-    let (mut after, mut unlinked) = (Some(0), Vec::new());
-    while let Some(cookie) = after {
-        after = match unlink_page(fs, cred, (dir, cookie), &mut unlinked).await {
+    let (mut rest, mut unlinked) = (Some(Listing::with_attrs(dir, PAGE)), Vec::new());
+    while let Some(at) = rest {
+        rest = match unlink_page(fs, cred, (dir, at), &mut unlinked).await {
             Err(ClientError::Posix(_)) => None,
             next => next?,
         };
-        if after.is_none() || unlinked.len() >= FILES_PER_SYNC {
+        if rest.is_none() || unlinked.len() >= FILES_PER_SYNC {
             // A file counts only once its removal is durable.
             fs.sync_names().await?;
             for attr in std::mem::take(&mut unlinked) {
@@ -75,15 +75,14 @@ async fn unlink_pages(work: &Work, fs: &Filesystem, cred: &Cred, dir: InodeId) -
     Ok(())
 }
 
-/// Unlinks the files in one page, and adds them to `unlinked`. Returns the cookie to go on from, if any.
+/// Unlinks the files in one page, and adds them to `unlinked`. Returns the position to go on from, if any.
 async fn unlink_page(
     fs: &Filesystem,
     cred: &Cred,
-    (dir, after): (InodeId, u64),
+    (dir, at): (InodeId, Listing),
     unlinked: &mut Vec<Attr>,
-) -> Result<Option<u64>, ClientError> {
-    let (entries, end) = fs.readdir(cred, dir, after, PAGE, true).await?;
-    let next = entries.last().map(|entry| entry.cookie).filter(|_| !end);
+) -> Result<Option<Listing>, ClientError> {
+    let (entries, next) = fs.tree().as_user(cred).read(at).await?;
     let mut stats = Vec::new();
     for DirEntry { name, ino, kind, attr, .. } in entries {
         let stat = async move {

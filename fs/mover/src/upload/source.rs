@@ -1,17 +1,14 @@
 //! Reads the snapshot that is being uploaded.
 
 use bytes::Bytes;
-use forebay_client::{ClientError, SnapshotReader};
+use forebay_client::{ClientError, Listing, SnapshotReader};
 use forebay_tier::upload::{self, Parts, Span};
 use forebay_types::{ByteRange, Cred, Errno, FileKind, FsId, InodeId, ShardId};
 use forebay_wire::meta::SnapshotInode;
 use forebay_wire::tier::TierError;
-use futures::future::FutureExt;
+use futures::{FutureExt, TryStreamExt};
 
 use crate::task::Work;
-
-/// Entries per request of a listing.
-const ENTRIES: u32 = 1024;
 
 /// A snapshot of the task's filesystem. Its reads retry transient errors.
 #[derive(Clone, Copy)]
@@ -119,16 +116,7 @@ async fn describe(reader: SnapshotReader, inode: &SnapshotInode) -> Result<(Part
         }
     }
     if attr.kind == FileKind::Directory {
-        let mut after = 0;
-        loop {
-            let (page, is_end) = reader.readdir(&root, ino, after, ENTRIES, false).await?;
-            let Some(last) = page.last() else { break };
-            after = last.cookie;
-            entries.extend(page);
-            if is_end {
-                break;
-            }
-        }
+        entries = reader.tree().pages(Listing::names(ino)).try_concat().await?;
     } else if attr.kind == FileKind::Regular && attr.size > 0 {
         spans = match &inode.extents {
             Some(extents) => upload::spans(extents, attr.size),

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use forebay_client::{Cluster, SnapshotReader};
+use forebay_client::{Cluster, Listing, SnapshotReader};
 use forebay_testbed::directories::{directory, directory_of, make};
 use forebay_testbed::files::pattern;
 use forebay_testbed::{Plan, Testbed, until};
 use forebay_types::{ByteRange, Cred, Errno, InodeId, ShardId};
 use forebay_wire::meta::{NewNode, XattrWhen};
 use forebay_wire::tier::TaskSpec;
+use futures::TryStreamExt;
 
 const ROOT: Cred = Cred::ROOT;
 const MIB: u64 = 1 << 20;
@@ -99,6 +100,9 @@ async fn a_split_directory_is_whole_in_a_snapshot() {
             break;
         }
     }
+    // The first page has only `.` and `..`.
+    let paged = reader.tree().pages(Listing::with_attrs(dir, 2)).try_concat().await.unwrap();
+    assert_eq!(Vec::from_iter(paged.iter().map(|entry| String::from_utf8_lossy(&entry.name))), listed[2..]);
     listed.sort();
     assert_eq!(listed[..2], [".", ".."]);
     assert_eq!(listed[2..], Vec::from_iter(names));

@@ -111,10 +111,7 @@ async fn fill(
 async fn may_fill(fs: &Filesystem, manifest: &str) -> Result<bool, ClientError> {
     match fs.getxattr(&Cred::ROOT, InodeId::ROOT, DOWNLOAD_XATTR.as_bytes()).await {
         Ok(state) => Ok(state.strip_suffix(DOWNLOADED.as_bytes()).unwrap_or(&state[..]) == manifest.as_bytes()),
-        Err(ClientError::Posix(Errno::NoData)) => {
-            let (entries, _) = fs.readdir(&Cred::ROOT, InodeId::ROOT, 0, 3, false).await?;
-            Ok(entries.iter().all(|entry| matches!(&entry.name[..], b"." | b"..")))
-        }
+        Err(ClientError::Posix(Errno::NoData)) => fs.tree().is_empty(InodeId::ROOT).await,
         Err(error) => Err(error),
     }
 }
