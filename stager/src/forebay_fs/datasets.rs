@@ -26,9 +26,7 @@ const RESERVED_FOR: Duration = Duration::from_secs(1800);
 
 impl ForebayFs {
     async fn find_datasets(&self) -> Result<Option<InodeId>, FsError> {
-        let calls = self.calls().await?;
-        let found = calls.find_own(DATASETS).await;
-        self.said(calls.fs.session(), DATASETS.into(), found).await
+        self.with(DATASETS, async |calls| calls.find_own(DATASETS).await).await
     }
 }
 
@@ -55,38 +53,28 @@ async fn warm_space(fs: &Filesystem) -> Result<Space, ClientError> {
 #[async_trait]
 impl DatasetFs for ForebayFs {
     async fn space(&self) -> Result<Space, FsError> {
-        let calls = self.calls().await?;
-        let found = calls.fs.statfs().await;
-        let found = self.said(calls.fs.session(), "/".into(), found).await?;
+        let found = self.with("/", async |calls| calls.fs.statfs().await).await?;
         Ok(Space { total_bytes: found.total_bytes, free_bytes: found.free_bytes })
     }
 
     async fn warm_space(&self) -> Result<Space, FsError> {
-        let calls = self.calls().await?;
-        let found = warm_space(&calls.fs).await;
-        self.said(calls.fs.session(), "/".into(), found).await
+        self.with("/", async |calls| warm_space(&calls.fs).await).await
     }
 
     async fn scratch_bytes(&self, scratch: &[(u32, String)]) -> Result<BTreeMap<u32, u64>, FsError> {
-        let calls = self.calls().await?;
-        let sums = scratch_bytes(&calls, scratch).await;
-        self.said(calls.fs.session(), JOBS.into(), sums).await
+        self.with(JOBS, async |calls| scratch_bytes(&calls, scratch).await).await
     }
 
     async fn dataset_ids(&self) -> Result<Vec<Uuid>, FsError> {
         let Some(dir) = self.find_datasets().await? else { return Ok(Vec::new()) };
-        let calls = self.calls().await?;
-        let entries = calls.fs.list(&ROOT, dir).await;
-        let entries = self.said(calls.fs.session(), DATASETS.into(), entries).await?;
+        let entries = self.with(DATASETS, async |calls| calls.fs.list(&ROOT, dir).await).await?;
         Ok(entries.iter().filter_map(|entry| std::str::from_utf8(&entry.name).ok()?.parse().ok()).collect())
     }
 
     async fn find_dataset(&self, dataset: Uuid) -> Result<Option<(InodeId, InodeId, Option<String>)>, FsError> {
         let path = dataset_path(dataset);
         let (Some(parent), Some(dir)) = (self.find_datasets().await?, self.find(&path).await?) else { return Ok(None) };
-        let calls = self.calls().await?;
-        let names = calls.fs.listxattr(&ROOT, dir.ino).await;
-        let names = self.said(calls.fs.session(), path, names).await?;
+        let names = self.with(&path, async |calls| calls.fs.listxattr(&ROOT, dir.ino).await).await?;
         let holder = names.iter().find_map(|name| name.strip_prefix(HOLD_PREFIX.as_bytes()));
         Ok(Some((parent, dir.ino, holder.map(|holder| String::from_utf8_lossy(holder).into_owned()))))
     }
@@ -118,9 +106,7 @@ impl DatasetFs for ForebayFs {
     }
 
     async fn set_donors(&self, dir: InodeId, source: &Located, donors: Vec<Donor>) -> Result<(), FsError> {
-        let calls = self.calls().await?;
-        let set = set_donors(&calls, dir, source, donors).await;
-        self.said(calls.fs.session(), DATASETS.into(), set).await
+        self.with(DATASETS, async |calls| set_donors(&calls, dir, source, donors).await).await
     }
 }
 

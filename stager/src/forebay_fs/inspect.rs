@@ -59,20 +59,18 @@ impl Inspect for ForebayFs {
     }
 
     async fn quotas(&self, user: &TierUser) -> Result<Vec<QuotaStatus>, FsError> {
-        let fs = self.calls().await?.fs;
-        let states = self.said(fs.session(), self.name.clone(), fs.quota().list().await).await?;
+        let states = self.with(&self.name, async |calls| calls.fs.quota().list().await).await?;
         let state = |owner: Owner| states.iter().find(|state| state.owner == owner).copied();
         let mut owners = vec![Owner::User(user.uid)];
         let groups = std::iter::once(&user.gid).chain(&user.groups).map(|gid| Owner::Group(*gid));
         owners.extend(groups.filter(|group| state(*group).is_some()));
-        let usage = self.said(fs.session(), self.name.clone(), fs.quota().usage(&owners).await).await?;
+        let usage = self.with(&self.name, async |calls| calls.fs.quota().usage(&owners).await).await?;
         let rows = owners.into_iter().zip(usage);
         Ok(rows.map(|(owner, (used, in_force))| QuotaStatus { owner, used, state: state(owner), in_force }).collect())
     }
 
     async fn capacity(&self) -> Result<(u64, u64), FsError> {
-        let fs = self.calls().await?.fs;
-        let space = self.said(fs.session(), self.name.clone(), fs.statfs().await).await?;
+        let space = self.with(&self.name, async |calls| calls.fs.statfs().await).await?;
         Ok((space.total_bytes, space.free_bytes))
     }
 
