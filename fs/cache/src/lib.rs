@@ -22,7 +22,7 @@
 //!
 //! * [`HedgePolicy`] decides when to hedge a slow read.
 //! * [`ReadAround`] widens small reads and caches the result, and [`StrideDetector`] prefetches for strided reads.
-//! * [`SequentialStream`] decides how far to read ahead.
+//! * [`SequentialStream`] decides how far to read ahead, from its file's [`ReadHistory`].
 //! * [`ReadCacheIndex`] indexes the node's read cache, and [`PassthroughCache`] its whole-file copies for FUSE passthrough.
 //!
 //! [`ByInode`] splits a table and its lock by inode, and [`ByKey`] by any other key.
@@ -54,7 +54,7 @@ pub use leases::parts::{PartitionMap, merge_attrs};
 pub use prefetch::list::{ListPrefetcher, ListingHead, ListingState, MAX_PREFETCH_ENTRIES};
 pub use prefetch::names::NamePrefetcher;
 pub use prefetch::open::{OpenPrefetchRequest, OpenPrefetcher};
-pub use prefetch::sequential::{STREAM_BEHIND_BYTES, SequentialStream};
+pub use prefetch::sequential::{ReadHistory, STREAM_BEHIND_BYTES, STREAM_READ_BYTES, SequentialStream};
 pub use prefetch::stat::{MissAction, StatPrefetcher};
 pub use prefetch::strides::StrideDetector;
 pub use prefetch::subtrees::{SubtreePrefetcher, TreeWalk};

@@ -280,7 +280,7 @@ impl Bucket {
         let pieces = match &self.snapshot {
             Some(snapshot) => snapshot.read(ino, offset, len).await?,
             None => {
-                let _ahead = self.fs.read_ahead_of(ino, ByteRange::new(offset, len.into()), false).await;
+                let _ahead = self.fs.read_ahead_of(ino, ByteRange::new(offset, len.into())).await;
                 self.fs.read_pieces(ino, offset, len).await?
             }
         };

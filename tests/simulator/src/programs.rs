@@ -191,7 +191,7 @@ async fn read_file(fs: &Filesystem, path: &str) -> Result<Vec<u8>, ClientError> 
     let result = loop {
         let wanted =
             ByteRange::new(range.offset + found.len() as u64, (range.len - found.len() as u64).min(step as u64));
-        let _ahead = fs.read_ahead_of(ino, wanted, false).await;
+        let _ahead = fs.read_ahead_of(ino, wanted).await;
         match fs.read(ino, wanted.offset, wanted.len as u32).await.inspect(|part| found.extend_from_slice(part)) {
             Ok(part) if part.len() == step => {}
             last => break last,

@@ -59,9 +59,8 @@ impl Filesystem {
     }
 
     /// Announces a read, and fetches ahead of it if it continues earlier ones. Hold the result until the read has ended.
-    /// With `is_read_twice`, the read's own bytes stay in memory for a second read that follows at once.
-    pub async fn read_ahead_of(&self, ino: InodeId, read: ByteRange, is_read_twice: bool) -> Prefetched {
-        self.fetcher.read_ahead_of(ino, read, is_read_twice).await
+    pub async fn read_ahead_of(&self, ino: InodeId, read: ByteRange) -> Prefetched {
+        self.fetcher.read_ahead_of(ino, read).await
     }
 
     /// Records a read through `handle`, and starts prefetches if the reads are strided.

@@ -110,7 +110,7 @@ async fn read_as_the_mount(fs: &Filesystem) -> Option<Bytes> {
     fs.accessed(FILE);
     fs.until_merged(FILE).await;
     fs.reads(2, FILE, WHOLE);
-    let _prefetched = fs.read_ahead_of(FILE, ByteRange::new(1, 1 << 20), false).await;
+    let _prefetched = fs.read_ahead_of(FILE, ByteRange::new(1, 1 << 20)).await;
     let before = fs.attr_for_read(FILE)?;
     let mut data = Vec::<u8>::new();
     for offset in [0, 2, 4] {

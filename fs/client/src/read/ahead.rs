@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use forebay_cache::ByInode;
+use forebay_cache::{ByInode, STREAM_READ_BYTES};
 use forebay_tier::pieces::Gathered;
 use forebay_types::{ByteRange, Extent, InodeId, Location, ObjectRef, StripeRef, limits};
 use tokio::sync::Notify;
@@ -25,30 +25,16 @@ use crate::read::around::{spans, stored_range};
 use crate::read::fetcher::Fetcher;
 use crate::stripe::Stripes;
 
-/// Smaller reads are not announced: the kernel merges those of a stream.
-const MIN_READ_BYTES: u64 = 32 << 10;
-/// A reader that has been idle for one to two times this long loses its blocks.
+/// A file that has been idle for one to two times this long loses its blocks.
 const IDLE: Duration = Duration::from_secs(1);
-/// The same when memory is short.
+/// A reader of a busy file keeps its blocks for this long, because they may begin the record of a later one.
+const READER_IDLE: Duration = Duration::from_secs(10);
+/// Both when memory is short.
 const IDLE_WHEN_FULL: Duration = Duration::from_millis(100);
 /// While memory is short, idle readers are looked for this often.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a read waits for the extents ahead of it.
 const EXTENTS_PATIENCE: Duration = Duration::from_millis(200);
-
-/// How long the bytes of a read stay in memory.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keep {
-    UntilRead,
-    /// The kernel is about to ask for them too, to fill its page cache.
-    UntilReadTwice,
-}
-
-impl Keep {
-    pub fn of(is_read_twice: bool) -> Self {
-        if is_read_twice { Self::UntilReadTwice } else { Self::UntilRead }
-    }
-}
 
 /// Keeps prefetched data in memory until it is dropped.
 #[derive(Default)]
@@ -90,7 +76,7 @@ impl ReadAhead {
         if expired_at.is_none_or(|at| at.elapsed() >= EXPIRY_INTERVAL) {
             *expired_at = Some(Instant::now());
             for mut readers in self.readers.parts().filter_map(|part| part.try_lock().ok()) {
-                readers.expire(IDLE_WHEN_FULL);
+                readers.expire(IDLE_WHEN_FULL, IDLE_WHEN_FULL);
             }
         }
     }
@@ -109,9 +95,9 @@ impl Fetcher {
         self.read_ahead.window_bytes.store(bytes, Relaxed);
     }
 
-    pub async fn read_ahead_of(&self, ino: InodeId, read: ByteRange, is_read_twice: bool) -> Prefetched {
+    pub async fn read_ahead_of(&self, ino: InodeId, read: ByteRange) -> Prefetched {
         // Without a lease, the extents ahead would cost an RPC each time.
-        let Some(attr) = (read.len >= MIN_READ_BYTES).then(|| self.shards.cached_attr(ino)).flatten() else {
+        let Some(attr) = (read.len >= STREAM_READ_BYTES).then(|| self.shards.cached_attr(ino)).flatten() else {
             return Prefetched::default();
         };
         let extents = async |wanted| {
@@ -121,7 +107,7 @@ impl Fetcher {
             let reads_through = file.lock().reads_through;
             Some(known.parts(wanted).filter(|part| reads_through || stored_range(part).is_some()).collect())
         };
-        Box::pin(self.prefetch((ino, attr.size), read, Keep::of(is_read_twice), extents)).await
+        Box::pin(self.prefetch((ino, attr.size), read, extents)).await
     }
 
     /// [`Self::read_ahead_of`] for a file of `size` bytes, with a function that finds the clipped extents of a range.
@@ -129,12 +115,11 @@ impl Fetcher {
         &self,
         (ino, size): (InodeId, u64),
         read: ByteRange,
-        keep: Keep,
         extents: impl AsyncFnOnce(ByteRange) -> Option<Vec<Extent>>,
     ) -> Prefetched {
         let (window, file) = (self.read_ahead.window_bytes.load(Relaxed), (self.shards.fs, ino));
-        let is_whole_file = read.offset == 0 && read.end() >= size && keep == Keep::UntilRead;
-        if window == 0 || read.len < MIN_READ_BYTES || is_whole_file {
+        let is_whole_file = read.offset == 0 && read.end() >= size;
+        if window == 0 || read.len < STREAM_READ_BYTES || is_whole_file {
             return Prefetched::default();
         }
         let (id, wanted) = {
@@ -143,20 +128,19 @@ impl Fetcher {
                 self.read_ahead.make_room();
             }
             let mut readers = self.read_ahead.readers.lock(ino);
-            let (has_room, reader) = (self.blocks.bytes() < budget, readers.at(file, read.offset));
-            let wanted =
-                reader.stream.advance(read, if has_room { window } else { 0 }, has_room && keep != Keep::UntilRead);
+            let readers = readers.0.entry(file).or_default();
+            let (id, wanted) = readers.advance(read, if self.blocks.bytes() < budget { window } else { 0 });
             match wanted.map(|wanted| ByteRange::between(wanted.offset, wanted.end().min(size))) {
-                Some(wanted) if !wanted.is_empty() => (reader.id, wanted),
-                _ => return self.while_active(reader.consume(read)),
+                Some(wanted) if !wanted.is_empty() => (id, wanted),
+                _ => return self.while_active(readers.consume(id, read, Vec::new())),
             }
         };
-        let (mut held, reads) = (Vec::new(), if keep == Keep::UntilRead { 1 } else { 2 });
-        let (gathered, mut added) = (self.gather(&extents(wanted).await.unwrap_or_default()), Vec::new());
+        let gathered = self.gather(&extents(wanted).await.unwrap_or_default());
+        let (mut held, mut added) = (Vec::new(), Vec::new());
         for Gathered { source, span, parts } in gathered {
             self.fetch_part(ino, &source, &mut added, |range, block| {
                 let range = if parts.len() == 1 { range } else { span };
-                held.push(Held { range, unread: range.len * reads, block });
+                held.push(Held { range, unread: range.len, block });
             });
         }
         let is_on_node = |it: &Added| {
@@ -166,9 +150,7 @@ impl Fetcher {
         let stripes = self.stripes.reading_ahead().in_batches(from_drives);
         self.fetch_added(added, &stripes);
         let mut readers = self.read_ahead.readers.lock(ino);
-        let Some(reader) = readers.with_id(file, id) else { return self.while_active(Vec::new()) };
-        reader.held.extend(held);
-        self.while_active(reader.consume(read))
+        self.while_active(readers.0.get_mut(&file).map(|readers| readers.consume(id, read, held)).unwrap_or_default())
     }
 
     /// Adds a block that has been fetched.
@@ -247,7 +229,7 @@ impl Fetcher {
     /// Drops what was read ahead in a file that is no longer open.
     pub fn end_read_ahead(&self, ino: InodeId) {
         if self.read_ahead.window_bytes.load(Relaxed) > 0 {
-            self.read_ahead.readers.lock(ino).forget((self.shards.fs, ino));
+            self.read_ahead.readers.lock(ino).0.remove(&(self.shards.fs, ino));
         }
     }
 
@@ -261,7 +243,7 @@ impl Fetcher {
                 tokio::time::sleep(IDLE).await;
                 is_active = false;
                 for part in self.read_ahead.readers.parts() {
-                    is_active |= part.lock().unwrap_or_else(PoisonError::into_inner).expire(IDLE);
+                    is_active |= part.lock().unwrap_or_else(PoisonError::into_inner).expire(IDLE, READER_IDLE);
                 }
                 is_active |= self.blocks.prune();
             }

@@ -10,11 +10,11 @@ use forebay_types::frozen::{FrozenInode, INODES_PER_REQUEST};
 use forebay_types::{ByteRange, Cred, Errno, Extent, InodeId, ShardId};
 use forebay_wire::meta::{DirEntry, MetaReply, ReadOp};
 
-use crate::ClientError;
 use crate::filesystem::Filesystem;
 use crate::namespace::is_plain;
-use crate::read::ahead::{Keep, Prefetched};
+use crate::read::ahead::Prefetched;
 use crate::stripe::ReadError;
+use crate::{ClientError, Tree};
 
 /// Reads the frozen inodes of a filesystem as the superuser. The caller checks permissions.
 #[derive(Clone)]
@@ -35,6 +35,11 @@ impl FrozenReader {
     /// A reader that uses the session and the caches of `fs`.
     pub fn new(fs: Filesystem) -> Self {
         Self { fs }
+    }
+
+    /// Lists without leases, also the entries that are not frozen.
+    pub fn tree(&self) -> Tree<'_> {
+        Tree::new(&self.fs.names, false)
     }
 
     /// Looks a name up. [`Errno::NoEntry`] also if its inode is not frozen.
@@ -100,11 +105,10 @@ impl FrozenReader {
         (ino, size): (InodeId, u64),
         extents: Option<&[Extent]>,
         read: ByteRange,
-        is_read_twice: bool,
     ) -> Prefetched {
-        let Some(extents) = extents else { return self.fs.read_ahead_of(ino, read, is_read_twice).await };
+        let Some(extents) = extents else { return self.fs.read_ahead_of(ino, read).await };
         let parts = async |wanted| Some(extents.iter().filter_map(|extent| extent.clip(wanted)).collect());
-        self.fs.fetcher.prefetch((ino, size), read, Keep::of(is_read_twice), parts).await
+        self.fs.fetcher.prefetch((ino, size), read, parts).await
     }
 
     /// Starts fetching the hot data of several files' extents, with one request for all that share a stripe. Reads find

@@ -10,7 +10,6 @@ use forebay_types::{ByteRange, Errno, Extent, InodeId, Location};
 use super::SnapshotReader;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
-use crate::read::ahead::Keep;
 use crate::read::extent_budget::ExtentBudget;
 use crate::read::extent_cache::{ExtentCache, KnownExtents};
 use crate::read::fetcher::{ahead, joined};
@@ -77,7 +76,7 @@ impl SnapshotReader {
         let (mut pieces, mut rest) = (Vec::new(), ByteRange::new(offset, len.into()));
         let extents = async |wanted| Some(self.window_at(ino, wanted).await.ok()?.parts(wanted).collect());
         let size = self.maps().files.get(&ino).and_then(ExtentCache::file).map_or(u64::MAX, |(attr, _)| attr.size);
-        let _prefetched = self.fs.fetcher.prefetch((ino, size), rest, Keep::UntilRead, extents).await;
+        let _prefetched = self.fs.fetcher.prefetch((ino, size), rest, extents).await;
         let mut attempts = None;
         while !rest.is_empty() {
             let known = self.window_at(ino, rest).await?;

@@ -1,11 +1,12 @@
 //! Finds and reads frozen inodes: from the [`Index`] where possible, otherwise from their shards.
 
+use std::mem::DropGuard;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use forebay_client::{ClientError, Filesystem, FrozenPage, FrozenReader};
+use forebay_client::{ClientError, Filesystem, FrozenReader};
 use forebay_types::{Attr, ByteRange, Errno, FileKind, InodeId, limits};
 
 use crate::datasets::index::{Cached, ExtentMap, Index};
@@ -15,19 +16,6 @@ pub(super) struct Files {
     fs: Filesystem,
     pub reader: FrozenReader,
     index: Mutex<Index>,
-}
-
-/// A page that is being loaded. Dropping it ends the load, also when the kernel interrupts the request.
-struct Load<'a> {
-    files: &'a Files,
-    dir: InodeId,
-    page: Option<FrozenPage>,
-}
-
-impl Drop for Load<'_> {
-    fn drop(&mut self) {
-        self.files.index().end_load(self.dir, self.page.take());
-    }
 }
 
 impl Files {
@@ -50,13 +38,14 @@ impl Files {
             index.begin_load(dir, now)
         };
         if let Some(after) = after {
-            let mut load = Load { files: self, dir, page: None };
+            // The load must also end when the kernel interrupts the request.
+            let mut page = DropGuard::new(None, |page| self.index().end_load(dir, page));
             if after == 0 && self.index().lacks_version(dir) {
                 let version = Box::pin(self.fs.getattr(dir)).await?.version;
                 self.index().set_version(dir, version);
             }
-            load.page = Some(Box::pin(self.reader.page(dir, after)).await?);
-            drop(load);
+            *page = Some(Box::pin(self.reader.page(dir, after)).await?);
+            drop(page);
             if let Some(found) = self.index().lookup(dir, name, now) {
                 return Ok(found);
             }
@@ -111,7 +100,7 @@ impl Files {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let _prefetched = self.reader.read_ahead_of((ino, size), file.extents(), range, false).await;
+        let _prefetched = self.reader.read_ahead_of((ino, size), file.extents(), range).await;
         if file.map != ExtentMap::Long {
             if let Some(pieces) = self.read_mapped(&file, range).await? {
                 return Ok(pieces);

@@ -26,7 +26,7 @@ impl Ops {
         self.writes.until_done(ino, bytes).await;
         self.fs.until_merged(ino).await;
         self.fs.reads(handle.0, ino, range);
-        let _prefetched = self.fs.read_ahead_of(ino, range, false).await;
+        let _prefetched = self.fs.read_ahead_of(ino, range).await;
         let Some(pages) = pages else { return self.fs.read_pieces(ino, offset, size).await };
         let pieces = match self.read_leased(&pages, ino, range, &mut old_size).await? {
             Some(pieces) => pieces,

@@ -447,7 +447,7 @@ fn a_stream_is_read_with_1100_gets_per_gib() {
         fs.open(&ROOT, ino, true, false).await.unwrap();
         for (n, expected) in content.chunks(4 * MIB).enumerate() {
             let range = ByteRange::new((n * 4 * MIB) as u64, expected.len() as u64);
-            let _ahead = fs.read_ahead_of(ino, range, false).await;
+            let _ahead = fs.read_ahead_of(ino, range).await;
             assert!(fs.read(ino, range.offset, range.len as u32).await.unwrap() == expected);
             // One read does not make a stream.
             if n == 0 {

@@ -187,7 +187,7 @@ impl Channel {
             return Ok(Fetched::InPlace(bytes));
         }
         ops.fs.reads(handle.0, ino, range);
-        let _prefetched = ops.fs.read_ahead_of(ino, range, false).await;
+        let _prefetched = ops.fs.read_ahead_of(ino, range).await;
         Ok(Fetched::Private(ops.fs.read_pieces(ino, piece.offset, piece.len).await?))
     }
 
