@@ -5,6 +5,11 @@ With PyTorch, `DataLoader` calls `__getitems__` once per batch:
     dataset = FileDataset(os.environ["FOREBAY_IN_TRAIN"])
     loader = DataLoader(dataset, batch_size=64, shuffle=True, num_workers=8, collate_fn=decode_images)
 
+`GpuReader` pins its channel's buffer for CUDA, so the GPU fetches the data from where the client has put it:
+
+    weights = torch.empty(path.stat().st_size, dtype=torch.uint8, device="cuda")
+    GpuReader(path.parent).read_into(weights, path)
+
 Without PyTorch, `python3 loader.py FOLDER` reads two shuffled epochs in worker processes and prints a digest of each.
 The dynamic linker must find libforebay_bypass.so: install it, or set LD_LIBRARY_PATH.
 """
@@ -17,13 +22,15 @@ import multiprocessing
 import os
 import random
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from ctypes import POINTER, c_int, c_size_t, c_uint, c_void_p
 from pathlib import Path
+from typing import Any
 
 FOREBAY_READ = 1
 FOREBAY_QUEUE_DEPTH = 256
 BUFFER_BYTES = 32 << 20
+PIECE_BYTES = 4 << 20
 
 
 class Request(ctypes.Structure):
@@ -72,9 +79,42 @@ class Reader:
         contents: list[bytes] = []
         while len(contents) < len(paths):
             rest = paths[len(contents) :]
-            # A file that is larger than the buffer is read in the usual way.
-            contents += self._read_some(rest[:FOREBAY_QUEUE_DEPTH]) or [rest[0].read_bytes()]
+            contents += self._read_some(rest[:FOREBAY_QUEUE_DEPTH]) or [self._read_large(rest[0])]
         return contents
+
+    def pieces(self, path: Path, offset: int, size: int) -> Iterator[tuple[int, int, int]]:
+        """Streams a range of a file through the buffer. Yields each piece's start in the range, its start in the buffer
+        and its length, in any order. Other pieces arrive while the caller uses one.
+        """
+        starts, running, done = iter(range(0, size, PIECE_BYTES)), {}, Completion()
+        with path.open("rb", buffering=0) as opened:
+            file = check(api.forebay_register(self.channel, opened.fileno()), path)
+
+            def submit(slot: int) -> None:
+                if (start := next(starts, None)) is not None:
+                    running[slot] = start, min(PIECE_BYTES, size - start)
+                    request = Request(FOREBAY_READ, file, offset + start, self.buffer + slot, running[slot][1], slot)
+                    check(api.forebay_submit(self.channel, request, 1), path)
+
+            try:
+                for slot in range(0, BUFFER_BYTES, PIECE_BYTES):
+                    submit(slot)
+                while check(api.forebay_wait(self.channel, done, 1, 1, -1), path):
+                    start, length = running[done.user_data]
+                    if check(done.result, path) < length:
+                        raise EOFError(f"{path} ends before byte {offset + size}")
+                    yield start, done.user_data, length
+                    submit(done.user_data)
+            finally:
+                while api.forebay_wait(self.channel, done, 1, 1, -1) > 0:
+                    pass
+                api.forebay_unregister(self.channel, file)
+
+    def _read_large(self, path: Path) -> bytes:
+        content = bytearray(path.stat().st_size)
+        for start, slot, length in self.pieces(path, 0, len(content)):
+            content[start : start + length] = ctypes.string_at(self.buffer + slot, length)
+        return bytes(content)
 
     def _read_some(self, paths: Sequence[Path]) -> list[bytes]:
         """Reads as many of the first files as fit the buffer."""
@@ -97,6 +137,23 @@ class Reader:
             check(api.forebay_wait(self.channel, completions, count, count, -1), paths[0])
         lengths = {done.user_data: check(done.result, paths[done.user_data]) for done in completions}
         return [ctypes.string_at(request.buffer, lengths[request.user_data]) for request in requests]
+
+
+class GpuReader(Reader):
+    """Reads into GPU memory. To destroy the channel of such a reader, first call `cudaHostUnregister`."""
+
+    def __init__(self, folder: Path) -> None:
+        import torch  # type: ignore[import-not-found]
+
+        super().__init__(folder)
+        torch.cuda.check_error(torch.cuda.cudart().cudaHostRegister(self.buffer, BUFFER_BYTES, 0))
+        self.pinned = torch.frombuffer((ctypes.c_char * BUFFER_BYTES).from_address(self.buffer), dtype=torch.uint8)
+
+    def read_into(self, tensor: Any, path: Path, offset: int = 0) -> None:
+        """Fills a flat tensor of bytes from `offset` on."""
+        for start, slot, length in self.pieces(path, offset, len(tensor)):
+            # The copy has ended when this returns, so the next read may overwrite the slot.
+            tensor[start : start + length].copy_(self.pinned[slot : slot + length])
 
 
 @functools.cache

@@ -13,7 +13,8 @@
 //!   map to defragment; [`directory`], which measures memory for one very large directory; and [`bypass`], which
 //!   compares Forebay's own I/O paths. [`jobs`] compares staged jobs with plain ones, and [`staging`]
 //!   compares transfers from and to S3 with `rclone`. [`snapshots`] compares a large filesystem with a small one,
-//!   [`nodes`] a large job with a small one, [`cpu`] processor time with a floor, and [`security`] connections with and without TLS.
+//!   [`nodes`] a large job with a small one, [`cpu`] processor time with a floor,
+//!   [`models`] the ways to load a model, and [`security`] connections with and without TLS.
 
 pub mod accounting;
 pub mod against;
@@ -33,6 +34,7 @@ pub mod gateways;
 pub mod ior;
 pub mod jobs;
 pub mod journal;
+pub mod models;
 pub mod mounts;
 pub mod nodes;
 pub mod options;
@@ -63,9 +65,9 @@ use serde::Serialize;
 use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
-    ACCOUNTING, ALONE, APART, BACKGROUND, BYPASS, CPU, CROSS_NODE, DEDUP, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS,
-    GROUPS, IOR, JOBS, JOURNAL, MDTEST, NODES, PACKING, PYTHON, SCALE, SECURITY, SHUFFLED, SNAPSHOTS, STAGING_HOSTS,
-    STAGING_IMPORT, STAGING_RATES, TRAIN,
+    ACCOUNTING, ALONE, APART, BACKGROUND, BYPASS, CPU, CROSS_NODE, DEDUP, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS, GPU,
+    GROUPS, IOR, JOBS, JOURNAL, MAPPED, MDTEST, NODES, PACKING, PYTHON, SCALE, SECURITY, SHUFFLED, SNAPSHOTS,
+    STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES, TRAIN,
 };
 use self::ours::Ours;
 use self::peers::{Peer, Running};
@@ -213,17 +215,22 @@ fn apart(options: &Options, report: &mut Report) -> Result<(), LabError> {
         }
         ours.end()?;
     }
-    for group in [BYPASS, CPU, ACCOUNTING, JOURNAL, SNAPSHOTS].into_iter().filter(|group| options.wants(group)) {
+    for group in [BYPASS, CPU, MAPPED, ACCOUNTING, JOURNAL, SNAPSHOTS].into_iter().filter(|group| options.wants(group))
+    {
         let ours = Ours::start(1, ClusterSettings::default().shards)?;
         let measured = match group {
             BYPASS => bypass::measure(&ours, options.files),
             CPU => cpu::measure(&ours),
+            MAPPED => models::mapped(&ours),
             ACCOUNTING => accounting::measure(&ours),
             JOURNAL => journal::measure(&ours),
             _ => snapshots::measure(&ours, options.entries),
         };
         add(report, Ours::LABEL, measured?);
         ours.end()?;
+    }
+    if options.wants(GPU) {
+        add(report, Ours::LABEL, models::gpu()?);
     }
     if options.wants(BACKGROUND) {
         add(report, Ours::LABEL, background::measure()?);

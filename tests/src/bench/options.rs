@@ -6,7 +6,7 @@ use super::against::MIN_PAIRS;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 34] = [
+pub const GROUPS: [&str; 36] = [
     "seq",
     "rand",
     "sync",
@@ -29,6 +29,8 @@ pub const GROUPS: [&str; 34] = [
     DIRECTORY,
     BYPASS,
     CPU,
+    MAPPED,
+    GPU,
     JOBS,
     ACCOUNTING,
     JOURNAL,
@@ -70,6 +72,10 @@ pub const DIRECTORY: &str = "directory";
 pub const BYPASS: &str = "bypass";
 /// Processor time over a floor. Runs only when selected by name.
 pub const CPU: &str = "cpu";
+/// A mapped model against a stream. Runs only when selected by name.
+pub const MAPPED: &str = "mapped";
+/// Reads into GPU memory, and a checkpoint of it. Runs only when selected by name.
+pub const GPU: &str = "gpu";
 /// The start of jobs on a hot dataset against that of plain jobs. Runs only when selected by name.
 pub const JOBS: &str = "jobs";
 /// The cost of per-job accounting to the client. Runs only when selected by name.
@@ -95,11 +101,13 @@ pub const STAGING_HOSTS: &str = "staging_hosts";
 /// One very large import.
 pub const STAGING_IMPORT: &str = "staging_import";
 /// Groups that start a Forebay cluster of their own. They run only when selected by name.
-pub const APART: [&str; 16] = [
+pub const APART: [&str; 18] = [
     NODES,
     DIRECTORY,
     BYPASS,
     CPU,
+    MAPPED,
+    GPU,
     JOBS,
     ACCOUNTING,
     JOURNAL,

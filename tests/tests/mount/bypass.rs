@@ -209,6 +209,14 @@ fn the_examples_work(at: &Mounted) {
     let (output, bytes) = measure(at, PLAIN, &loader);
     assert_eq!(output, format!("epoch 0: 10 samples, digest {digest}epoch 1: 10 samples, digest {digest}"));
     assert_eq!(bytes[0], 2 * DATASET_BYTES);
+
+    // A file that is larger than the buffer comes in pieces, as it does for a GPU.
+    let small_buffer = format!(
+        "import loader; loader.BUFFER_BYTES, loader.PIECE_BYTES = 2 << 20, 1 << 20; \
+         assert loader.FileDataset('{set}')[0] == open('/tmp/copied', 'rb').read()"
+    );
+    let script = format!("cd /run/lab/shared; LD_LIBRARY_PATH={} python3 -Bc \"{small_buffer}\"", paths::BIN);
+    assert_eq!(measure(at, PLAIN, &script).1[0], LARGE_BYTES);
 }
 
 fn a_process_in_its_own_namespaces_attaches(at: &Mounted) {
