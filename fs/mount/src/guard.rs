@@ -127,7 +127,7 @@ pub fn run(daemon: u32) -> io::Result<()> {
     let orders = std::env::var_os(VARIABLE).map(|text| serde_json::from_slice(text.as_encoded_bytes())).transpose()?;
     let (contact, plan): (Option<Contact>, Option<Option<Plan>>) = orders.unzip();
     let (key, mount) = (contact.as_ref().and_then(Contact::read_key), Orphan(plan.flatten()));
-    mount.0.iter().try_for_each(Plan::prepare)?;
+    mount.0.iter().for_each(Plan::prepare);
     while parent_id() == daemon && !is_ending(daemon) {
         SigSet::from(Signal::SIGUSR1).wait()?;
     }

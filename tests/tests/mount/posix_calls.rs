@@ -365,7 +365,8 @@ fn long_blkdev_makes_the_umount_and_syncfs_calls_durable() {
     root(&format!(
         "while pgrep -x forebay-client >/dev/null; do sleep 0.1; done
         unshare -m mount -t forebay {source} /mnt/forebay -o key={key},blkdev
-        # The guard may set its name after `mount` has returned.
+        # The guard may set its name after `mount` has returned. It inherits its hold on the namespace.
+        until ls -l /proc/$(pgrep -nx -r R,S,D forebay-guard)/fd | grep -q mnt:; do sleep 0.1; done
         until pkill -KILL -x -r R,S,D forebay-guard; do sleep 0.1; done
         while pgrep -x -r R,S,D forebay-guard >/dev/null; do sleep 0.1; done
         pkill -KILL -x forebay-client; while pgrep -x forebay-client >/dev/null; do sleep 0.1; done"

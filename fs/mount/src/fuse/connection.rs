@@ -76,6 +76,10 @@ impl Connection {
 
     /// Call it while the session is paused and its lock waits are parked.
     pub fn save(&self, descriptors: &mut Descriptors) -> io::Result<SavedConnection> {
+        if self.entry.is_blkdev() {
+            // The next program can be killed before it runs, and needs what `hold_namespace` gives from its start.
+            descriptors.add(std::fs::File::open("/proc/self/ns/mnt")?)?;
+        }
         let MountEntry { device, root, read_only, no_exec, mountpoint, fstype, source } = self.entry.clone();
         let Negotiated { kernel_minor, flags, write_bytes, expires_names, can_resend } = self.negotiated;
         Ok(SavedConnection {

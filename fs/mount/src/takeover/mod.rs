@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use forebay_client::{ClientError, Recovery};
 use forebay_direct::monotonic_ns;
 use forebay_fuse::session::has_stopped;
-use forebay_fuse::transport::{Device, hold_namespace, inherited};
+use forebay_fuse::transport::{Device, inherited};
 use forebay_types::InodeId;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -132,11 +132,10 @@ impl Plan {
     }
 
     /// Call it when the guard starts.
-    pub fn prepare(&self) -> io::Result<()> {
+    pub fn prepare(&self) {
         if self.root != InodeId::ROOT {
             convert::set_root(self.root);
         }
-        if self.loop_device().is_some() { hold_namespace() } else { Ok(()) }
     }
 
     /// The device of the main mount, if it is a loop device.
