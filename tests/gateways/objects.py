@@ -88,6 +88,10 @@ def check_only_a_change_of_the_data_changes_the_etag():
         (directory / name).chmod(0o640)
         fb(f"fs evict demo /etags/{name}")
         assert etag("etags", name) == before and read(other, "etags", name) == content and etag("etags", name) == before
+        old = (directory / name).stat()
+        sh(f"printf y | dd of={directory}/{name} conv=notrunc status=none", ALICE)
+        os.utime(directory / name, ns=(old.st_atime_ns, old.st_mtime_ns))
+        assert etag("etags", name) != before
         sh(f"printf x | dd of={directory}/{name} conv=notrunc status=none", ALICE)
         changed = s3.head_object(Bucket="etags", Key=name)
         assert changed["ETag"] != before and changed["ETag"].endswith('-1"') and "ContentEncoding" not in changed
@@ -137,9 +141,15 @@ def check_one_of_16_conditional_puts_wins():
         assert sorted(codes) == ["PreconditionFailed"] * 15 + ["ok"], codes
         assert read(s3, "race", "d/k") == bodies[codes.index("ok")]
         condition = {"IfMatch": etag("race", "d/k")}
+    with (directory / "d/k").open("ab", buffering=0) as writer:
+        refused("ConditionalRequestConflict", s3.put_object, Bucket="race", Key="d/k", **condition)
+        writer.write(b"more")
+    refused("PreconditionFailed", s3.put_object, Bucket="race", Key="d/k", **condition)
     refused("NoSuchKey", s3.put_object, Bucket="race", Key="e/k", **condition)
     refused("PreconditionFailed", s3.delete_object, Bucket="race", Key="d/k", IfMatch='"0"')
     assert tree(directory) == ["d", "d/k"]
+    s3.delete_object(Bucket="race", Key="d/k", IfMatch=etag("race", "d/k"))
+    assert tree(directory) == []
 
 
 def check_a_get_survives_a_replacement_and_is_cut_by_a_change_in_place():

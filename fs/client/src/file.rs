@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use forebay_cache::{ByInode, WriteBuffer};
 use forebay_erasure::compress::Backoff;
+use forebay_meta::RangeSet;
 use forebay_types::{Attr, ByteRange, InodeId, LifetimeClass, Timestamp};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
@@ -34,6 +35,8 @@ pub(crate) struct FileState {
     pub dirty: WriteBuffer,
     /// Data being flushed. Reads are still served from it, if it was acknowledged.
     pub flushing: Option<Arc<WriteBuffer>>,
+    /// The bytes of both that only fill up mapped pages. The file has them already.
+    pub padding: RangeSet,
     /// The acknowledged data of both, for a recovery.
     pub journaled: JournaledWrites,
     /// Whether `flushing` is a write that has not returned. A limit may refuse it, so nothing may see its data or its size.

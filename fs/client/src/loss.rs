@@ -30,6 +30,15 @@ pub struct Loss {
     pub error: ClientError,
 }
 
+impl Loss {
+    /// The credentials that mark its file as incomplete. With those for an outage, the shard refuses the mark if another
+    /// node has emptied the file since: the lost bytes would be gone anyway.
+    pub fn marker(&self) -> Cred {
+        let is_outage = matches!(self.error, ClientError::LeaseLost { .. } | ClientError::DelegationLost { .. });
+        if is_outage { forebay_meta::RETURNING } else { Cred::ROOT }
+    }
+}
+
 type Listener = Box<dyn Fn(Loss) + Send + Sync>;
 
 #[derive(Default)]

@@ -203,6 +203,24 @@ impl Filesystem {
         Ok(())
     }
 
+    /// Removes the entry of the regular file `old`, or makes it a link of `new`, unless that file has changed. See
+    /// [`MutateOp::ReplaceUnchanged`] for the errors. It needs cluster level 5.
+    pub async fn replace_unchanged(
+        &self,
+        cred: &Cred,
+        (parent, name): (InodeId, &[u8]),
+        old: &Attr,
+        new: Option<InodeId>,
+    ) -> Result<(), ClientError> {
+        let (old, content) = (old.ino, old.content());
+        let replace = |parent: InodeId| async move {
+            let _change = self.shards.leases.change(parent, name);
+            let op = MutateOp::ReplaceUnchanged { parent, name: Bytes::copy_from_slice(name), old, content, new };
+            expect_done(self.shards.mutate(parent.shard(), cred, op).await?)
+        };
+        self.names.placed((parent, name), replace).await
+    }
+
     /// Removes an empty directory.
     pub async fn rmdir(&self, cred: &Cred, parent: InodeId, name: &[u8]) -> Result<(), ClientError> {
         self.names.placed((parent, name), |parent| self.rmdir_in(cred, parent, name)).await

@@ -101,14 +101,14 @@ struct NamespaceGuard<'a> {
 
 impl<'a> NamespaceGuard<'a> {
     fn of(leases: &'a Leases, call: &MetaCall) -> Option<Self> {
-        use MutateOp::{Create, CreateAll, CreateTree, Link, Mkdir, Rename, Rmdir, Unlink};
+        use MutateOp::{Create, CreateAll, CreateTree, Link, Mkdir, Rename, ReplaceUnchanged, Rmdir, Unlink};
         let MetaCall::Mutate(mutation) = call else { return None };
         let (parents, changes_others) = match mutation.op {
             Rename { .. } | Rmdir { .. } => (mutation.op.inodes(), true),
             Create { .. } | CreateAll { .. } | CreateTree { .. } | Mkdir { .. } | Unlink { .. } => {
                 (mutation.op.inodes(), false)
             }
-            Link { parent, .. } => (vec![parent], false),
+            Link { parent, .. } | ReplaceUnchanged { parent, .. } => (vec![parent], false),
             _ => return None,
         };
         Some(Self { leases, parents, changes_others, attempted: AttemptTracker::default(), answered: false })

@@ -18,14 +18,15 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use forebay_cache::{Packed, WriteBuffer, pack};
+use forebay_meta::PADDED;
 use forebay_types::{ByteRange, Cred, Errno, InodeId, LeaseMode, LifetimeClass, limits};
 use forebay_wire::meta::{MetaError, MetaReply, MutateOp, ReadOp};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 
 pub(crate) use self::close_queue::CloseQueue;
-use self::flush_batch::FlushBatch;
 pub(crate) use self::flush_batch::Pieces;
+use self::flush_batch::{FlushBatch, ranges_of};
 pub(crate) use self::stream::Prewritten;
 pub use self::stripes::Written;
 use crate::dedup::{Claim, Deduplicator};
@@ -189,7 +190,7 @@ impl WriteBack {
 
     /// A commit that is refused as malformed or too large is the client's mistake, and the same commit would fail for ever.
     /// So the data is written again in the plainest form, in halves until they are accepted. Another node may append
-    /// after any of them, so each ends where a write did.
+    /// after any of them, so each ends where a write did. A shard also refuses [padding](PADDED) in this way.
     async fn write_back_or_split(
         &self,
         flush_batch: &FlushBatch<'_>,
@@ -205,13 +206,18 @@ impl WriteBack {
         }
         let mut left = vec![(*flush_batch.buffer).clone()];
         while let Some(mut data) = left.pop() {
-            match Box::pin(self.write_back_once(flush_batch, &data, Vec::new(), false)).await {
-                Err(error) if is_malformed(&error) && data.bytes() > 1 => {
-                    let first = data.take_first_half();
-                    left.extend([data, first]);
+            let padding = flush_batch.padding(ranges_of(&data));
+            // Each hole takes memory, so a buffer gets only so many at a time.
+            if padding.len() <= limits::EXTENTS_PER_MESSAGE {
+                padding.into_iter().for_each(|range| data.remove(range));
+                match Box::pin(self.write_back_once(flush_batch, &data, Vec::new(), false)).await {
+                    Ok(()) => continue,
+                    Err(error) if is_malformed(&error) && data.bytes() > 1 => {}
+                    Err(error) => return Err(error),
                 }
-                ended => ended?,
             }
+            let first = data.take_first_half();
+            left.extend([data, first]);
         }
         Ok(())
     }
@@ -234,7 +240,8 @@ impl WriteBack {
         let class = if has_stripes { self.class_of(file).await? } else { LifetimeClass::default() };
         // If the writer is waiting, stripes are committed directly on the shard, which must know the file first. So
         // release the file from the mirror while its data is in flight.
-        let for_shard = !flush_batch.behind && (has_stripes || !reused.is_empty() || flush_batch.through.is_some());
+        let may_be_refused = flush_batch.through.is_some() || !file.lock().padding.is_empty();
+        let for_shard = !flush_batch.behind && (has_stripes || !reused.is_empty() || may_be_refused);
         let let_go = async { if for_shard { self.shards.let_go(file.ino).await } else { Ok(()) } };
         let write = async {
             if has_stripes && deduplicates && !to_drives {
@@ -283,8 +290,9 @@ impl WriteBack {
             if behind && from < TO_END { self.shards.appended_to(flush_batch.file).await?.max(from) } else { from };
         let mut is_whole =
             extents.iter().all(|extent| extent.range.end() <= from || extent.range.offset.max(from) >= unsent);
-        for (part, cred) in [(ByteRange::between(0, from), Cred::ROOT), (ByteRange::between(unsent, TO_END), APPENDER)]
-        {
+        let writer =
+            if flush_batch.padding(extents.iter().map(|it| it.range)).is_empty() { Cred::ROOT } else { PADDED };
+        for (part, cred) in [(ByteRange::between(0, from), writer), (ByteRange::between(unsent, TO_END), APPENDER)] {
             let extents = Vec::from_iter(extents.iter().filter_map(|extent| extent.clip(part)));
             let Some(size_at_least) = extents.last().map(|last| last.range.end()) else { continue };
             let receipts = receipts.clone();

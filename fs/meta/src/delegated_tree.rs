@@ -396,6 +396,7 @@ impl DelegatedTree {
             | ReadOp::DelegateSubtrees { .. }
             | ReadOp::GetAttrs { .. }
             | ReadOp::CloseAll { .. }
+            | ReadOp::CheckUse { .. }
             | ReadOp::OpenNext { .. }
             | ReadOp::Layout { .. }
             | ReadOp::ReadSorted { .. }

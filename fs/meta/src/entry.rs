@@ -18,8 +18,8 @@ pub const ENTRY_VERSION: u8 = 11;
 const SPLIT_ABOVE: Tag = Tag::optional(1);
 /// Stands for [`Entry::quiet_accesses`].
 const QUIET_ACCESSES: Tag = Tag::required(2);
-/// Stands for [`Entry::keeps_new_files`].
-const KEEPS_NEW_FILES: Tag = Tag::required(3);
+/// Stands for [`Entry::is_level_five`].
+const LEVEL_FIVE: Tag = Tag::required(3);
 
 /// A requested change to a shard.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -164,7 +164,8 @@ pub struct Entry {
     pub now: Timestamp,
     /// Inodes that were not open when the entry was prepared. They are deleted at once if they lose their last link.
     pub closed: Vec<InodeId>,
-    /// Whether the mutation's session had the target inode open, in the mode that the operation requires.
+    /// Whether the mutation's session had the target inode open, in the mode that the operation requires. For
+    /// `DropUnchanged`, whether another session had it open for writing.
     pub held: bool,
     /// Placement groups for an allocation of stripes.
     pub placements: Vec<(PgId, Geometry)>,
@@ -176,9 +177,10 @@ pub struct Entry {
     /// For `AccessedAll`: the first read of a new file leaves its version and its leases alone.
     #[serde(skip)]
     pub quiet_accesses: bool,
-    /// For `Replay`, from level 5 on: a new file that cannot get its name is kept.
+    /// Whether the rules of cluster level 5 apply: a `Replay` keeps a new file that cannot get its name, and files count
+    /// their [backdatings](forebay_types::ContentVersion).
     #[serde(skip)]
-    pub keeps_new_files: bool,
+    pub is_level_five: bool,
 }
 
 impl Entry {
@@ -188,7 +190,7 @@ impl Entry {
         if let Some(threshold) = self.split_above {
             extensions.set(SPLIT_ABOVE, Bytes::copy_from_slice(&threshold.to_be_bytes()));
         }
-        for (tag, is_set) in [(QUIET_ACCESSES, self.quiet_accesses), (KEEPS_NEW_FILES, self.keeps_new_files)] {
+        for (tag, is_set) in [(QUIET_ACCESSES, self.quiet_accesses), (LEVEL_FIVE, self.is_level_five)] {
             if is_set {
                 extensions.set(tag, Bytes::new());
             }
@@ -207,10 +209,9 @@ impl Entry {
         let threshold = extensions.take(SPLIT_ABOVE).map(|value| <[u8; 8]>::try_from(&value[..])).transpose();
         let threshold =
             threshold.map_err(|_| unreadable(FormatError::Corrupt("its split threshold is damaged".into())))?;
-        let [quiet_accesses, keeps_new_files] =
-            [QUIET_ACCESSES, KEEPS_NEW_FILES].map(|tag| extensions.take(tag).is_some());
+        let [quiet_accesses, is_level_five] = [QUIET_ACCESSES, LEVEL_FIVE].map(|tag| extensions.take(tag).is_some());
         extensions.into_unknown().map_err(unreadable)?;
-        Ok(Self { split_above: threshold.map(u64::from_be_bytes), quiet_accesses, keeps_new_files, ..entry })
+        Ok(Self { split_above: threshold.map(u64::from_be_bytes), quiet_accesses, is_level_five, ..entry })
     }
 }
 

@@ -19,7 +19,7 @@ fn entry() -> Entry {
         input: Input::Mutate(Box::new(mutation)),
         split_above: None,
         quiet_accesses: false,
-        keeps_new_files: false,
+        is_level_five: false,
     }
 }
 
@@ -54,7 +54,7 @@ fn unknown_extension_is_refused_only_if_required() {
 #[test]
 fn flags_are_empty_required_extensions() {
     for (flagged, tag) in
-        [(Entry { quiet_accesses: true, ..entry() }, 5), (Entry { keeps_new_files: true, ..entry() }, 7)]
+        [(Entry { quiet_accesses: true, ..entry() }, 5), (Entry { is_level_five: true, ..entry() }, 7)]
     {
         assert_eq!(flagged.encode(), [entry().encode(), vec![tag, 0]].concat());
         assert_eq!(Entry::decode(&flagged.encode()), Ok(flagged));

@@ -1,7 +1,8 @@
 //! Which session has recently changed which bytes and attributes. A leader checks a [`Replay`] against this.
 //!
 //! Every replica keeps the history in memory, so a new leader has it too. It is not replicated state: the leader logs
-//! its decision. Where the history does not reach back far enough, an inode's change time decides for the whole inode.
+//! its decision. Where the history does not reach back far enough, the leader has the [`MissedChanges`] of the leases
+//! that it has taken away. For other inodes the change time decides, for the whole inode.
 //! Reading, evicting and defragmenting a file are no changes.
 //!
 //! The replayed operations ran before those changes, and the client checked their permissions then. So the leader also
@@ -9,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher;
+use std::ops::RangeInclusive;
 
 use forebay_env::Kv;
 use forebay_types::{ByteRange, Cred, Extent, FsId, InodeId, Location, SessionId, Timestamp, limits};
@@ -16,10 +18,18 @@ use forebay_wire::meta::{LoggedOp, MutateOp, Mutation, NewNode, Overlap, Replay,
 
 use crate::namespace::access::SETGID;
 use crate::namespace::acl;
-use crate::{Input, Shard, ShardError};
+use crate::{Input, RangeSet, Shard, ShardError};
+
+/// Commits mapped pages that include bytes which no application has stored. Those would count as changes, so a leader
+/// [refuses](crate::LeaseTable::refusal) them where that matters, and the client then sends the others alone.
+pub const PADDED: Cred = Cred { uid: 0, gid: u32::MAX - 1, groups: Vec::new() };
+/// Marks a file whose data an outage has dropped. A leader refuses that if another session has emptied the file since.
+pub const RETURNING: Cred = Cred { uid: 0, gid: u32::MAX - 2, groups: Vec::new() };
 
 /// Changes kept for each shard, of 72 bytes each.
 const KEPT: usize = 1 << 14;
+/// The most ranges of a shard's [`MissedChanges`], of about 40 bytes each.
+const MAX_MISSED: usize = 1 << 22;
 /// The most inodes whose change time is remembered for replays in progress.
 const MAX_EARLIER: usize = 1 << 17;
 
@@ -34,6 +44,7 @@ const GIVEN_GROUP: u64 = ATTRIBUTES + 4;
 /// Each other extended attribute has one of the bytes from here on, by the hash of its name.
 const XATTRS: u64 = ATTRIBUTES + 5;
 const DATA: ByteRange = ByteRange { offset: 0, len: ATTRIBUTES };
+const EVERYTHING: ByteRange = ByteRange { offset: 0, len: u64::MAX };
 
 type Inode = (FsId, InodeId);
 /// The changes with which a replay can conflict.
@@ -186,6 +197,69 @@ fn given_group<K: Kv>(shard: &Shard<K>, (fs, ino): Inode) -> Option<u32> {
     shard.attr(fs, ino).ok().flatten().filter(|attr| attr.mode & SETGID != 0).map(|attr| attr.gid)
 }
 
+/// What other sessions have changed in each inode since a session lost its lease on it.
+#[derive(Default, Debug)]
+pub struct MissedChanges {
+    sets: BTreeMap<(Inode, SessionId), RangeSet>,
+    ranges: usize,
+    /// The files that another session has truncated to nothing.
+    emptied: BTreeSet<(Inode, SessionId)>,
+}
+
+impl MissedChanges {
+    pub(crate) fn begin(&mut self, inode: Inode, session: SessionId) {
+        self.sets.entry((inode, session)).or_default();
+        self.emptied.remove(&(inode, session));
+    }
+
+    pub(crate) fn is_emptied(&self, inode: Inode, session: SessionId) -> bool {
+        self.emptied.contains(&(inode, session))
+    }
+
+    pub(crate) fn end(&mut self, inode: Inode, session: SessionId) {
+        self.emptied.remove(&(inode, session));
+        self.ranges -= self.sets.remove(&(inode, session)).map_or(0, |set| set.len());
+    }
+
+    /// Records an input that was applied without an error.
+    pub(crate) fn record(&mut self, input: &Input) {
+        if self.sets.is_empty() {
+            return;
+        }
+        for change in changes_of(input, 0) {
+            let absent = self.sets.range_mut(sessions_of(change.inode));
+            for (key, missed) in absent.filter(|((_, session), _)| *session != change.session || change.is_moved) {
+                self.emptied.extend((change.first.intersect(DATA) == Some(DATA)).then_some(*key));
+                self.ranges -= missed.len();
+                change.widened().within(EVERYTHING).for_each(|range| missed.insert(range));
+                if self.ranges + missed.len() > MAX_MISSED {
+                    missed.insert(EVERYTHING);
+                }
+                self.ranges += missed.len();
+            }
+        }
+    }
+
+    /// The changed bytes of an inode that matter to a session's operations, if they are known.
+    fn meeting(&self, (inode, session): (Inode, SessionId), ops: &[ReplayedOp]) -> Option<Vec<ByteRange>> {
+        let missed = self.sets.get(&(inode, session))?;
+        // Any change of its data spares a file from removal, and a new owner or mode changes the operations' rights.
+        let mut met = Vec::from_iter(missed.ranges().take(1).chain(missed.within(ByteRange::between(MODE, XATTRS))));
+        for replayed in ops {
+            each_change(&replayed.logged.op, &mut |ino, range| {
+                if ino == inode.1 {
+                    met.extend(missed.within(ByteRange::new(range.offset, range.len)));
+                }
+            });
+        }
+        Some(met)
+    }
+}
+
+fn sessions_of(inode: Inode) -> RangeInclusive<(Inode, SessionId)> {
+    (inode, SessionId(0))..=(inode, SessionId(u64::MAX))
+}
+
 /// A replica's recent changes. Times are those of its host's monotonic clock.
 #[derive(Debug)]
 pub struct ChangeHistory {
@@ -212,7 +286,7 @@ impl ChangeHistory {
                 && let Some(Change { inode, session, at_ms, .. }) = self.changes.pop_front()
             {
                 self.complete_after_ms = at_ms;
-                let replaying = self.earlier.range_mut((inode, SessionId(0))..=(inode, SessionId(u64::MAX)));
+                let replaying = self.earlier.range_mut(sessions_of(inode));
                 replaying.filter(|((_, by), _)| *by != session).for_each(|(_, last)| *last = at_ms.max(*last));
             }
             self.changes.push_back(change);
@@ -223,7 +297,7 @@ impl ChangeHistory {
     /// that have not been applied.
     pub fn check<'a, K: Kv>(
         &mut self,
-        shard: &Shard<K>,
+        (shard, missed): (&Shard<K>, &MissedChanges),
         mutation: &mut Mutation,
         in_flight: impl Iterator<Item = &'a Input>,
         (now_ms, wall): (i64, Timestamp),
@@ -257,8 +331,9 @@ impl ChangeHistory {
             let changed_ms = age_ms.map_or(i64::MIN, |age_ms| now_ms.saturating_sub(age_ms));
             let at_ms = *self.earlier.entry((inode, session)).or_insert(changed_ms.min(self.complete_after_ms));
             if at_ms >= *since_ms {
-                let first = ByteRange::between(0, u64::MAX);
-                others.insert(inode.1, vec![Change::new(inode, session, at_ms, first)]);
+                let ranges = missed.meeting((inode, session), ops).unwrap_or_else(|| vec![EVERYTHING]);
+                let changes = ranges.into_iter().map(|range| Change::new(inode, session, at_ms, range));
+                others.entry(inode.1).or_default().extend(changes);
             }
         }
         let mut room = limits::EXTENTS_PER_MESSAGE;

@@ -11,7 +11,7 @@ use forebay_wire::meta::{CachedEntries, Delegated, DirEntry, MetaError, MetaRepl
 use crate::data::extents;
 use crate::error::Fault;
 use crate::key;
-use crate::leader::open::OpenTable;
+use crate::leader::open::{OWN, OpenTable};
 use crate::namespace::access::{self, READ, SEARCH, WRITE};
 use crate::namespace::acl;
 use crate::namespace::name::{self, NameKind};
@@ -130,7 +130,7 @@ impl Reader<'_> {
                 usage.collect::<Result<_, _>>().map(MetaReply::OwnerUsage)
             }
             // The server handles these requests itself, from a snapshot where needed: see `fsck`.
-            ReadOp::Fsck(_) | ReadOp::GrantQuota { .. } => Err(Errno::NotSupported.into()),
+            ReadOp::Fsck(_) | ReadOp::GrantQuota { .. } | ReadOp::CheckUse { .. } => Err(Errno::NotSupported.into()),
             ReadOp::Register { .. } => Ok(MetaReply::Done),
             ReadOp::OpenNext { dir, after, limit, .. } => self.next_files((*dir, after), *limit, opens),
             ReadOp::Adopt { inodes } => self.acquirable(inodes).map(MetaReply::Adopted),
@@ -287,9 +287,10 @@ impl Reader<'_> {
         let room = limit - entries.len();
         // Read one extra row to learn whether there are more.
         let page = self.tx.scan(&range, room + 1)?;
-        let end = page.len() <= room;
         let records = page.iter().take(room).map(|(_, value)| decode("directory entry", value));
-        let records = records.collect::<Result<Vec<CookieRecord>, _>>()?;
+        let mut records = records.collect::<Result<Vec<CookieRecord>, _>>()?;
+        records.truncate(self.listable(ino, records.iter().map(|record| &record.name[..]))?);
+        let end = records.len() == page.len();
         if attrs {
             let here = records.iter().map(|record| record.ino).filter(|ino| ino.shard() == self.tx.me);
             self.tx.prefetch_inodes(self.fs, &here.collect::<Vec<_>>())?;
@@ -298,6 +299,21 @@ impl Reader<'_> {
             entries.push(self.dir_entry(record.name, record.ino, record.kind, key::number(key, 16), attrs)?);
         }
         Ok(MetaReply::Entries { entries, end })
+    }
+
+    /// How many of these entries precede the first that is [moving](dir::moving_names), and so may have its new name already.
+    /// Fails with `Busy` if that is the first. The hosts' own session gets the rows as they are.
+    pub fn listable<'n>(
+        &self,
+        dir: InodeId,
+        mut names: impl ExactSizeIterator<Item = &'n [u8]>,
+    ) -> Result<usize, Fault> {
+        let all = names.len();
+        let moving = if self.session == OWN { Vec::new() } else { dir::moving_names(&self.tx, self.fs, dir)? };
+        match names.position(|name| moving.binary_search(&name).is_ok()) {
+            Some(0) => Err(MetaError::Busy.into()),
+            locked => Ok(locked.unwrap_or(all)),
+        }
     }
 
     fn dir_entry(
@@ -371,7 +387,7 @@ impl Reader<'_> {
         }
         // An open with neither flag also counts as open for writing: the caller may write a file it just created,
         // whatever its mode.
-        opens.open(self.fs, self.session, ino, write || !read, turn);
+        opens.open_as((self.fs, ino), self.session, (write || !read, write), turn);
         if read && !write && has_extents(inode.attr.kind) && inode.extents <= EXTENTS_WITH_OPEN {
             let extents = extents::all(&self.tx, self.fs, &inode.attr, limits::EXTENTS_PER_MESSAGE)?;
             return Ok(MetaReply::Extents { attr: inode.attr, extents, covered_to: u64::MAX, class: inode.class });
@@ -401,6 +417,8 @@ impl Reader<'_> {
         page.extend(self.tx.scan(&(start, place(last)), limit - page.len())?);
         let records = page.iter().map(|(_, value)| decode("directory entry", value));
         let mut records = records.collect::<Result<Vec<CookieRecord>, _>>()?;
+        // A prefetch waits for nothing.
+        records.truncate(self.listable(dir.attr.ino, records.iter().map(|record| &record.name[..])).unwrap_or(0));
         records.retain(|record| record.kind == FileKind::Regular && record.ino.shard() == self.tx.me);
         self.tx.prefetch_inodes(self.fs, &records.iter().map(|record| record.ino).collect::<Vec<_>>())?;
         let (mut files, mut inline) = (Vec::with_capacity(records.len()), 0);

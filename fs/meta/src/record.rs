@@ -149,7 +149,7 @@ pub(crate) struct Inode {
     pub acl: Option<Box<Acl>>,
     /// Directories: the default ACL, which new inodes in them inherit.
     pub default_acl: Option<Box<Acl>>,
-    /// Whether the inode may be linked although it has no links, as for `O_TMPFILE`.
+    /// Whether the inode may be linked although it has no name, as for `O_TMPFILE`.
     pub linkable: bool,
     /// The directory whose quota the inode counts against. It equals the parent's, except in the quota directory
     /// itself.

@@ -1,6 +1,8 @@
 //! The [`Shard`] state machine: preparing and applying log entries, and queries for the leader's background work.
 
-use forebay_env::{Batch, Durability, Kv, Prefixed, Visitor};
+use std::collections::BTreeSet;
+
+use forebay_env::{Batch, Durability, Key, Kv, Prefixed, Visitor};
 use forebay_types::{Attr, FileKind, FsId, InodeId, LogPosition, OpId, SessionId, ShardId, StripeId, Timestamp};
 use forebay_wire::meta::rewrite::RewriteOp;
 use forebay_wire::meta::{
@@ -47,6 +49,8 @@ pub struct Shard<K: Kv> {
     applied: LogPosition,
     watch: Watch,
     snapshots: Snapshots,
+    /// The keys of the locked names. A scan of their table is slow, because it consists of tombstones.
+    locked_names: BTreeSet<Key>,
 }
 
 pub(crate) fn encode_position(at: LogPosition) -> Vec<u8> {
@@ -63,7 +67,9 @@ impl<K: Kv> Shard<K> {
         let keys = Keys(slot(&kv, config.shard)?, config.shard);
         let applied = kv.get(&keys.applied())?.map_or(LogPosition::default(), |bytes| decode_position(&bytes));
         let snapshots = Snapshots::load(&kv, keys)?;
-        Ok(Self { kv, config, keys, applied, watch: Watch::default(), snapshots })
+        let (start, end) = keys.all(b'N');
+        let locked_names = kv.scan(&start, &end, usize::MAX)?.into_iter().map(|(key, _)| key).collect();
+        Ok(Self { kv, config, keys, applied, watch: Watch::default(), snapshots, locked_names })
     }
 
     /// This shard's id.
@@ -134,13 +140,17 @@ impl<K: Kv> Shard<K> {
             input: Input::Erased { stripes: Vec::new() },
             split_above: None,
             quiet_accesses: false,
-            keeps_new_files: false,
+            is_level_five: true,
         };
         match &mut input {
             Input::Mutate(mutation) => self.prepare_mutation(mutation, placement, opens, &mut entry)?,
-            Input::Peer(PeerStep { fs, action, .. }) => match action {
+            Input::Peer(PeerStep { fs, action, author, .. }) => match action {
                 PeerAction::DropLink { ino, .. } | PeerAction::RemoveDirectory { ino, .. } => {
                     entry.closed.extend((!opens.is_open(*fs, *ino)).then_some(*ino));
+                }
+                PeerAction::DropUnchanged { ino, .. } => {
+                    entry.closed.extend((!opens.is_open(*fs, *ino)).then_some(*ino));
+                    entry.held = !opens.possible_users((*fs, *ino), *author, false).is_empty();
                 }
                 PeerAction::DropLinks { inodes } => {
                     entry.closed.extend(inodes.iter().filter(|ino| !opens.is_open(*fs, **ino)));
@@ -186,7 +196,6 @@ impl<K: Kv> Shard<K> {
                 return ops.iter_mut().try_for_each(|it| self.prepare_logged(fs, it, opens, entry));
             }
             MutateOp::Replay(replay) => {
-                entry.keeps_new_files = true;
                 return replay.ops.iter_mut().try_for_each(|it| self.prepare_logged(fs, &mut it.logged, opens, entry));
             }
             MutateOp::AllocateStripes { count, class } | MutateOp::AllocateTaggedStripes { count, class } => {
@@ -264,6 +273,12 @@ impl<K: Kv> Shard<K> {
         let named = std::mem::take(&mut tx.named);
         tx.put_raw(tx.keys.applied(), encode_position(at));
         let batch = tx.into_batch();
+        for (key, value) in batch.writes.iter().filter(|(key, _)| key.get(3) == Some(&b'N')) {
+            match value {
+                Some(_) => self.locked_names.insert(key.clone()),
+                None => self.locked_names.remove(key),
+            };
+        }
         self.kv.write(batch, Durability::Buffered)?;
         self.applied = at;
         self.watch.note(&named);
@@ -279,7 +294,7 @@ impl<K: Kv> Shard<K> {
         tx.closed = entry.closed.iter().copied().collect();
         tx.held = entry.held;
         tx.quietly_accessed = entry.quiet_accesses.then(Default::default);
-        tx.keeps_new_files = entry.keeps_new_files;
+        tx.is_level_five = entry.is_level_five;
         let reply = run(&mut tx, entry)?;
         let effects = std::mem::take(&mut tx.effects);
         let (mut changed, author, operation) = (tx.changed(), tx.author, tx.operation);
@@ -474,7 +489,7 @@ impl<K: Kv> Shard<K> {
     pub(crate) fn view(&self, now: Timestamp) -> Tx<'_> {
         let mut tx = Tx::new(&self.kv, self.keys, self.config.shard_count, now);
         (tx.split_threshold, tx.split_window) = (self.config.split_above, self.config.split_window);
-        tx.snapshots = &self.snapshots;
+        (tx.snapshots, tx.locked_names) = (&self.snapshots, Some(&self.locked_names));
         tx
     }
 }

@@ -90,6 +90,7 @@ pub fn directory_of(action: &PeerAction) -> Option<InodeId> {
         | PeerAction::AddLink { .. }
         | PeerAction::DropLink { .. }
         | PeerAction::DropLinks { .. }
+        | PeerAction::DropUnchanged { .. }
         | PeerAction::Check(_)
         | PeerAction::MoveDone { .. }
         | PeerAction::MakePart { .. }

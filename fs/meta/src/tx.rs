@@ -7,7 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use forebay_env::{Batch, Key, KvError, Pair};
-use forebay_types::{FsId, InodeId, OpId, SessionId, ShardId, Space, StripeId, Timestamp, limits};
+use forebay_types::{FileKind, FsId, InodeId, OpId, SessionId, ShardId, Space, StripeId, Timestamp, limits};
 use forebay_wire::meta::MetaError;
 
 use crate::data::ragged;
@@ -75,6 +75,8 @@ pub(crate) struct Tx<'a> {
     kv: &'a dyn Store,
     /// The snapshots and pauses as they were before this entry.
     pub snapshots: &'a Snapshots,
+    /// The keys of the names that were locked before this entry, if they are known.
+    pub locked_names: Option<&'a BTreeSet<Key>>,
     pub keys: Keys,
     pub me: ShardId,
     pub shard_count: u16,
@@ -93,8 +95,8 @@ pub(crate) struct Tx<'a> {
     pub quietly_accessed: Option<BTreeSet<InodeId>>,
     /// Whether this replays a client's operation log, so that the application has already seen the operation succeed.
     pub logged: bool,
-    /// See [`crate::Entry::keeps_new_files`].
-    pub keeps_new_files: bool,
+    /// See [`crate::Entry::is_level_five`].
+    pub is_level_five: bool,
     /// Whether these rows are a client's copy, which has no stripes, usage or transactions.
     pub is_copy: bool,
     /// Files of other shards that lost a name here and whose shards have not been notified yet.
@@ -137,6 +139,7 @@ impl<'a> Tx<'a> {
         Self {
             kv,
             snapshots: Snapshots::empty(),
+            locked_names: None,
             keys,
             me: keys.1,
             shard_count,
@@ -148,7 +151,7 @@ impl<'a> Tx<'a> {
             held: false,
             quietly_accessed: None,
             logged: false,
-            keeps_new_files: false,
+            is_level_five: false,
             is_copy: false,
             let_go: Vec::new(),
             author: None,
@@ -445,6 +448,15 @@ impl<'a> Tx<'a> {
         inode.attr.acl = inode.acl.is_some() || inode.default_acl.is_some();
         ragged::note(self, fs, inode);
         self.set_inode(fs, inode);
+    }
+
+    /// Sets the modification time of an inode, so that a regular file gets a new [version](forebay_types::Attr::content).
+    pub fn set_mtime(&self, inode: &mut Inode, at: Timestamp) {
+        let attr = &mut inode.attr;
+        if at <= attr.mtime && attr.kind == FileKind::Regular && (self.is_level_five || self.is_copy) {
+            attr.rdev = attr.rdev.wrapping_add(1);
+        }
+        attr.mtime = at;
     }
 
     /// Writes an inode without updating any of its fields.

@@ -288,7 +288,7 @@ async fn report(fs: &Filesystem, jobs: &JobErrors, losses: &[Loss]) -> Result<()
         if let Some(ino) = loss.ino.filter(|_| loss.is_data) {
             let cause = loss.error.to_string();
             if_present(
-                fs.setxattr(&Cred::ROOT, ino, INCOMPLETE.as_bytes(), cause.as_bytes(), XattrWhen::Always).await,
+                fs.setxattr(&loss.marker(), ino, INCOMPLETE.as_bytes(), cause.as_bytes(), XattrWhen::Always).await,
             )?;
             uid = uid.or(if_present(fs.getattr(ino).await)?.map(|attr| attr.uid));
         }

@@ -1,12 +1,12 @@
 //! What S3 knows of an object beyond its file, stored as JSON in an extended attribute.
 //!
-//! The record has the size and the modification time that the file had. Once a program changes the file through a mount,
-//! they differ, and only the tags still count. The file's owner can also write the attribute, so it is checked.
+//! The record has the [version](Attr::content) of the file's content. Once a program changes the file through a mount,
+//! that differs, and only the tags still count. The file's owner can also write the attribute, so it is checked.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-use forebay_types::{Attr, FileKind, to_hex};
+use forebay_types::{Attr, ContentVersion, FileKind, to_hex};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
@@ -27,10 +27,12 @@ pub const EMPTY_ETAG: &str = "d41d8cd98f00b204e9800998ecf8427e";
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 #[serde(default)]
 pub struct Record {
-    /// [`Self::encode`] fills in these three.
+    /// [`Self::encode`] fills in these four.
     pub version: u32,
     pub size: u64,
     pub mtime: (i64, u32),
+    #[serde(skip_serializing_if = "is_zero")]
+    pub backdatings: u32,
     /// For a directory: a PUT of a key below it has created it, so it is no object and goes with its last entry.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_implicit: bool,
@@ -51,6 +53,10 @@ pub struct Record {
     /// Its parts, as counts of consecutive parts with their size. Empty if they differ too often.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<(u32, u64)>,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 fn is_stored(name: &str) -> bool {
@@ -89,17 +95,22 @@ impl Record {
         let record = serde_json::from_slice::<Self>(bytes).ok().filter(|record| record.version == VERSION)?;
         let is_plain = |text: &String| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=-".contains(&byte));
         let is_valid = record.etag.iter().chain(record.checksum.iter().map(|it| &it.value)).all(is_plain);
-        let is_unchanged = (record.size, record.mtime) == (attr.size, (attr.mtime.secs, attr.mtime.nanos));
-        match is_valid && (is_unchanged || attr.kind == FileKind::Directory) {
-            true => Some(record),
-            false => Some(Self { tags: record.tags, ..Self::default() }),
+        let looks_unchanged =
+            is_valid && (record.size, record.mtime) == (attr.size, (attr.mtime.secs, attr.mtime.nanos));
+        if (is_valid && attr.kind == FileKind::Directory)
+            || (looks_unchanged && record.backdatings == attr.content().backdatings)
+        {
+            return Some(record);
         }
+        // A copy or a restored backup differs only in its backdatings, and keeps its headers.
+        let headers = if looks_unchanged { record.headers } else { BTreeMap::new() };
+        Some(Self { tags: record.tags, headers, ..Self::default() })
     }
 
     /// The attribute for a file that has these attributes.
     pub fn encode(&self, attr: &Attr) -> Vec<u8> {
-        let record =
-            Self { version: VERSION, size: attr.size, mtime: (attr.mtime.secs, attr.mtime.nanos), ..self.clone() };
+        let ContentVersion { size, mtime, backdatings } = attr.content();
+        let record = Self { version: VERSION, size, mtime: (mtime.secs, mtime.nanos), backdatings, ..self.clone() };
         serde_json::to_vec(&record).expect("it has only strings as keys")
     }
 
@@ -149,9 +160,11 @@ impl Object {
     }
 }
 
-/// 32 hexadecimal digits that change with a file's identity, size and modification time.
+/// 32 hexadecimal digits that change with a file's identity and content.
 pub fn fingerprint(attr: &Attr) -> String {
-    let facts = forebay_wire::encode(&(attr.ino, attr.generation, attr.size, attr.mtime));
+    let ContentVersion { size, mtime, backdatings } = attr.content();
+    // Without backdatings, these are the bytes that 0.4.0 has hashed.
+    let facts = forebay_wire::encode(&(attr.ino, attr.generation.wrapping_add(backdatings.into()), size, mtime));
     to_hex(&blake3::hash(&facts).as_bytes()[..16])
 }
 

@@ -10,7 +10,7 @@ const STORED: &str = concat!(
 );
 
 fn file() -> Attr {
-    Attr { kind: FileKind::Regular, size: 3, mtime: Timestamp { secs: 5, nanos: 6 }, ..samples::<Attr>()[0] }
+    Attr { kind: FileKind::Regular, size: 3, mtime: Timestamp { secs: 5, nanos: 6 }, rdev: 0, ..samples::<Attr>()[0] }
 }
 
 #[test]
@@ -22,6 +22,10 @@ fn a_record_counts_until_its_file_changes() {
         assert_eq!(Record::decode(STORED.as_bytes(), &changed), only_tags);
         assert_ne!(fingerprint(&changed), fingerprint(&file()));
     }
+    let backdated = Attr { rdev: 1, ..file() };
+    let without_digests = Record { tags: record.tags, headers: record.headers, ..Record::default() };
+    assert_eq!(Record::decode(STORED.as_bytes(), &backdated), Some(without_digests));
+    assert_ne!(fingerprint(&backdated), fingerprint(&file()));
 }
 
 #[test]

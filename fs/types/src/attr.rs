@@ -52,7 +52,7 @@ pub struct Attr {
     pub ctime: Timestamp,
     /// Creation.
     pub btime: Timestamp,
-    /// Device number, for devices.
+    /// A device's [number](Self::device). A regular file keeps [`ContentVersion::backdatings`] here.
     pub rdev: u32,
     /// Distinguishes files that have had the same inode number.
     pub generation: u64,
@@ -76,7 +76,26 @@ pub struct Attr {
     pub parts: u16,
 }
 
+/// Identifies one content of a regular file. Changes of its names, permissions and extended attributes keep it.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ContentVersion {
+    pub size: u64,
+    pub mtime: Timestamp,
+    /// Number of changes that have not advanced `mtime`, counted from cluster level 5 on; wraps around.
+    pub backdatings: u32,
+}
+
 impl Attr {
+    /// The device number; 0 for other kinds of inodes.
+    pub fn device(&self) -> u32 {
+        if self.kind == FileKind::Regular { 0 } else { self.rdev }
+    }
+
+    /// The version of a regular file's content.
+    pub fn content(&self) -> ContentVersion {
+        ContentVersion { size: self.size, mtime: self.mtime, backdatings: self.rdev }
+    }
+
     /// Whether a read at `at` updates the access time under Linux's `relatime` rule: the access time is not newer than
     /// the last change, or is at least a day old.
     pub fn access_counts(&self, at: Timestamp) -> bool {

@@ -6,6 +6,7 @@
 
 mod acl;
 mod attr;
+mod backoff;
 mod compression;
 mod cred;
 mod device;
@@ -23,7 +24,8 @@ pub mod size;
 mod time;
 
 pub use acl::{Acl, Perm};
-pub use attr::{Attr, FileKind, NewMode, Statfs};
+pub use attr::{Attr, ContentVersion, FileKind, NewMode, Statfs};
+pub use backoff::Backoff;
 pub use compression::{Codec, Compression};
 pub use cred::Cred;
 pub use device::DeviceTimes;

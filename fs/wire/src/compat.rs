@@ -3,7 +3,7 @@
 //! A connection has one version, from [`OLDEST_VERSION`] to [`VERSION`]. Versions differ only in appended enum
 //! variants, so a message has the same bytes in every version that has it. A caller does not send a request that is
 //! newer than the connection, and a host refuses one above the cluster's level. A new reply may answer only a new
-//! request.
+//! request, unless it is [converted](crate::tier::TierReply::downgraded) for an older connection.
 //!
 //! The table below lists the requests that need another level than [`Level::SERVING`]:
 //!
@@ -105,6 +105,7 @@ impl Request for MetaRequest {
 impl Request for MutateOp {
     fn level(&self) -> Level {
         match self {
+            Self::ReplaceUnchanged { .. } => Level::NEWEST,
             Self::Logged { ops } => highest(ops.iter().map(|logged| &logged.op)),
             Self::Replay(replay) if replay.ops.iter().any(|it| it.overlap == crate::meta::Overlap::Appended) => {
                 Level::NEWEST
@@ -117,7 +118,7 @@ impl Request for MutateOp {
 impl Request for ReadOp {
     fn level(&self) -> Level {
         match self {
-            Self::Snapshot(crate::meta::SnapshotRead::Unsent { .. }) => Level::NEWEST,
+            Self::Snapshot(crate::meta::SnapshotRead::Unsent { .. }) | Self::CheckUse { .. } => Level::NEWEST,
             _ => Level::SERVING,
         }
     }
@@ -150,6 +151,11 @@ impl Request for ChunkRequest {
     }
 }
 
+impl Request for PeerAction {
+    fn level(&self) -> Level {
+        if matches!(self, Self::DropUnchanged { .. }) { Level::NEWEST } else { Level::SERVING }
+    }
+}
+
 impl Request for LockRequest {}
-impl Request for PeerAction {}
 impl Request for TaskSpec {}

@@ -12,6 +12,9 @@ use crate::meta::MetaRequest;
 
 /// No inode number has this bit.
 const PERMISSIONS_BIT: u64 = 1 << 63;
+/// Nor has it one of these.
+const USERS_BIT: u64 = 1 << 62;
+const RUNNERS_BIT: u64 = 1 << 61;
 
 /// No lease has this key. Its revocation takes back the unused part of all a session's [quota grants](crate::grant) on
 /// the shard.
@@ -25,6 +28,18 @@ pub const CLOSED_FILES: InodeId = InodeId(u64::MAX << forebay_types::limits::SHA
 /// removing files does not revoke it. It is granted, revoked and released like a shared lease on an inode of this number.
 pub fn permissions_of(dir: InodeId) -> InodeId {
     InodeId(dir.0 | PERMISSIONS_BIT)
+}
+
+/// No lease has this key. Its revocation asks whether a session's applications run the file, or else whether they have it
+/// open for writing. If so, the session's release keeps [`LeaseMode::Exclusive`].
+pub fn users_of(file: InodeId, run: bool) -> InodeId {
+    InodeId(file.0 | USERS_BIT | if run { RUNNERS_BIT } else { 0 })
+}
+
+/// The arguments of [`users_of`], if it has made the key.
+pub fn asked_use(key: InodeId) -> Option<(InodeId, bool)> {
+    let file = InodeId(key.0 & !(USERS_BIT | RUNNERS_BIT));
+    (key.0 & (PERMISSIONS_BIT | USERS_BIT) == USERS_BIT).then_some((file, key.0 & RUNNERS_BIT != 0))
 }
 
 /// The inode that the key of a lease refers to.

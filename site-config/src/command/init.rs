@@ -61,11 +61,10 @@ pub fn with_port(host: &str) -> String {
 /// Returns the example file with the site's values, and with its sample access rules as comments.
 fn starting_file(arguments: &Arguments) -> String {
     let hosts: Vec<String> = arguments.hosts.iter().map(|host| with_port(host)).collect();
-    let values: [(&str, toml::Value); 4] = [
+    let values: [(&str, toml::Value); 3] = [
         ("name = ", arguments.cluster.as_str().into()),
         ("hosts = ", hosts.into()),
         ("filesystem = ", arguments.filesystem.as_str().into()),
-        ("# options = ", "dir_times=lazy".into()),
     ];
     let (mut text, mut in_sample) = (String::new(), false);
     for line in EXAMPLE.lines() {

@@ -21,7 +21,7 @@ fn start() -> Mounted {
 
 /// A script that runs one command per input line and prints each result.
 const HAND: &str = r#"
-import errno, fcntl, mmap, os, signal, struct, sys
+import errno, fcntl, mmap, os, signal, struct, subprocess, sys
 fds, maps = {}, {}
 def stop(*_): raise OSError(errno.EINTR, "")
 signal.signal(signal.SIGUSR1, stop)
@@ -64,6 +64,12 @@ def do(words):
     elif what == "reopen":
         for _ in range(int(rest[1])): os.close(os.open(rest[0], os.O_RDONLY))
     elif what == "lock": lock(*rest)
+    elif what == "program":
+        with open("/bin/sleep", "rb") as source, open(rest[0], "wb") as copy: copy.write(source.read())
+        os.chmod(rest[0], 0o755)
+    elif what == "run": fds[rest[0]] = subprocess.Popen(["sleep", "600"], executable=f"./{rest[0]}")
+    elif what == "end": fds[rest[0]].kill(); fds.pop(rest[0]).wait()
+    elif what == "truncate": os.truncate(rest[0], 0)
     elif what == "pid": return str(os.getpid())
     elif what == "pause": os.kill(int(rest[0]), signal.SIGSTOP)
     elif what == "close": os.close(fds.pop(rest[0]))
@@ -160,6 +166,18 @@ fn data_changes_are_visible_on_the_other_node() {
     other.does("open x new O_CREAT|O_EXCL|O_RDWR");
     assert_eq!(one.asks("open x new O_CREAT|O_EXCL|O_RDWR"), "EEXIST");
     one.does("open x new O_RDONLY");
+    // No node writes a program that another runs, or runs one that another writes.
+    one.does("program tool");
+    for _ in 0..3 {
+        other.does("run tool");
+        for order in ["open w tool O_WRONLY|O_TRUNC", "open w tool O_RDWR", "truncate tool"] {
+            assert_eq!(one.asks(order), "ETXTBSY", "{order}");
+        }
+        other.does("end tool");
+        one.does("open w tool O_WRONLY");
+        assert_eq!(other.asks("run tool"), "ETXTBSY");
+        one.does("close w");
+    }
 }
 
 /// Both nodes buffer their records, which share pages. Nothing is synced or closed before it is checked.

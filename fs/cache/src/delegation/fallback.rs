@@ -56,6 +56,7 @@ impl DelegationCache {
         let mut files = op.inodes();
         match op {
             MutateOp::Unlink { parent, name } => files.extend(self.find(*parent, name)),
+            MutateOp::ReplaceUnchanged { old, new, .. } => files.extend(new.iter().chain([old])),
             MutateOp::Rename { parent, name, new_parent, new_name, .. } => {
                 files.extend(self.find(*parent, name));
                 files.extend(self.find(*new_parent, new_name));
@@ -133,5 +134,6 @@ fn changes_entries(op: &MutateOp) -> bool {
             | MutateOp::Rmdir { .. }
             | MutateOp::Rename { .. }
             | MutateOp::Link { .. }
+            | MutateOp::ReplaceUnchanged { .. }
     )
 }

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use forebay_meta::RangeSet;
 use forebay_types::{Attr, FileKind, InodeId, LeaseMode, ShardId};
 use forebay_wire::lease::permissions_of;
 use forebay_wire::meta::{Grant, LeaseReclaim, MetaAnswer, RenameHow};
@@ -34,7 +35,6 @@ use listings::Bounded;
 pub use listings::Listing;
 pub use names::EntrySource;
 use names::Names;
-use ranges::RangeSet;
 use short_ttl::TtlEntry;
 
 /// Nanoseconds of a monotonic clock.

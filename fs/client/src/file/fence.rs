@@ -57,6 +57,8 @@ pub struct Holders {
 pub trait LockListener: Send + Sync {
     /// Completes once the locks of every file that has been closed by now are released, or on a timeout.
     fn finish_closes(&self) -> BoxFuture<'_, ()>;
+    /// Whether an application runs the file, or else has it open for writing.
+    fn is_used(&self, ino: InodeId, run: bool) -> BoxFuture<'_, bool>;
     /// The holders of each lock, in order.
     fn holders(&self, lost: Vec<LostLock>) -> BoxFuture<'_, Vec<Holders>>;
 }
@@ -169,6 +171,11 @@ impl Fences {
         if let Some(listener) = self.listener.get() {
             listener.finish_closes().await;
         }
+    }
+
+    pub async fn is_used(&self, ino: InodeId, run: bool) -> bool {
+        let Some(listener) = self.listener.get() else { return false };
+        listener.is_used(ino, run).await
     }
 
     async fn holders(&self, lost: Vec<LostLock>) -> Vec<Holders> {

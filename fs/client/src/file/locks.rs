@@ -497,6 +497,11 @@ impl Filesystem {
         self.shards.release_locks((ino, flock.unwrap_or(handle)), LockCall::Close { ino, handle, flock: None }).await
     }
 
+    /// The file and the handle of each lock that this node holds.
+    pub fn lock_handles(&self) -> Vec<(InodeId, u64)> {
+        self.shards.locks.held().all().map(|(ino, lock)| (ino, lock.handle)).collect()
+    }
+
     /// Whether this node holds a lock on the file.
     #[must_use]
     pub fn has_locks(&self, ino: InodeId) -> bool {

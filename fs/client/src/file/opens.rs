@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use forebay_cache::CloseOutcome;
 use forebay_types::{Cred, FileKind, InodeId, ShardId, limits};
+use forebay_wire::compat::Request;
 use forebay_wire::meta::{MetaCall, MutateOp, ReadOp};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -126,11 +127,7 @@ impl Shards {
     /// Before a mutation goes to its shard, sends the deferred close of the file that it unlinks or replaces, so that
     /// the shard can free it at once.
     pub(crate) async fn flush_close_before(&self, op: &MutateOp) {
-        let (MutateOp::Unlink { parent, name } | MutateOp::Rename { new_parent: parent, new_name: name, .. }) = op
-        else {
-            return;
-        };
-        let Some(Some((ino, _))) = self.leases.name(*parent, name) else { return };
+        let Some((ino, _)) = op.victim().and_then(|(parent, name)| self.leases.name(parent, name)?) else { return };
         heard(self.flush_deferred_closes_of(std::iter::once(ino))).await;
     }
 
@@ -179,6 +176,17 @@ impl Filesystem {
             self.opened_to_update(ino, is_silent);
         }
         Ok(())
+    }
+
+    /// Fails with `Errno::Busy` if another node writes a file that this one `runs`, or else if another node runs it.
+    /// Open the file first, so that the other node's check finds this one. Below cluster level 5, it always succeeds.
+    pub async fn check_use(&self, ino: InodeId, runs: bool) -> Result<(), ClientError> {
+        let (shards, op) = (&self.shards, ReadOp::CheckUse { ino, runs });
+        if op.level() > shards.cluster.level() {
+            return Ok(());
+        }
+        let call = MetaCall::Read { fs: shards.fs, session: shards.session.id(), cred: Cred::ROOT, op };
+        shards.call(ino.shard(), call).await.and_then(crate::shard::reply).map(drop)
     }
 
     pub(crate) async fn open_as(&self, cred: &Cred, ino: InodeId, read: bool, write: bool) -> Result<(), ClientError> {

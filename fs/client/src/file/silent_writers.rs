@@ -71,12 +71,13 @@ fn written_by(op: &MutateOp) -> Option<InodeId> {
 
 impl Filesystem {
     /// Whether a read-write open should be silent. Only the shard refuses a sealed file, or checks a library's caller.
+    /// It must also know the writers of a program.
     pub(super) fn may_open_silently(&self, cred: &Cred, ino: InodeId) -> bool {
         let expects_no_change = self.shards.opens.lock().expects_no_change();
         expects_no_change
             && self.shards.leases.may_skip_search_check(cred)
             && self.shards.may_defer_close(ino)
-            && self.shards.leases.attr(ino).is_some_and(|attr| !attr.sealed)
+            && self.shards.leases.attr(ino).is_some_and(|attr| !attr.sealed && attr.mode & 0o111 == 0)
     }
 
     pub(super) fn opened_to_update(&self, ino: InodeId, is_silent: bool) {

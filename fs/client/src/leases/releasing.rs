@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use forebay_net::call_lease;
 use forebay_types::{InodeId, LeaseMode, ShardId};
-use forebay_wire::lease::{CLOSED_FILES, LeaseReply, LeaseRequest, QUOTA_GRANTS, ReleasedLease, Revoke};
+use forebay_wire::lease::{CLOSED_FILES, LeaseReply, LeaseRequest, QUOTA_GRANTS, ReleasedLease, Revoke, asked_use};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
@@ -66,6 +66,10 @@ impl LeaseKeeper {
             }
             if ino == CLOSED_FILES {
                 this.shards.locks.fences.finish_closes().await;
+                return ReleasedLease { fs, ino, keep, number: revocation };
+            }
+            if let Some((file, run)) = asked_use(ino) {
+                let keep = this.shards.locks.fences.is_used(file, run).await.then_some(LeaseMode::Exclusive);
                 return ReleasedLease { fs, ino, keep, number: revocation };
             }
             if ino == InodeId::FLUSH {

@@ -1,4 +1,4 @@
-//! Finishes the replay of new files that could not get their names.
+//! Finishes the replay of new or renamed inodes that could not get their names.
 //!
 //! The shard has kept each of them: beside its name if another node has taken that, and otherwise without a name, because
 //! its directory was removed or split. The rest involves other shards and other nodes' leases, so it runs here as ordinary
@@ -27,6 +27,7 @@ const JOINED_MAX_BYTES: u64 = limits::UNHEARD_BYTES;
 #[derive(Clone)]
 struct DisplacedFile {
     ino: InodeId,
+    /// The operation that has created or renamed it.
     create: ReplayedOp,
     /// Its directory and name at the end of the log; `None` if the log removes it.
     entry: Option<(InodeId, Bytes)>,
@@ -59,23 +60,42 @@ impl DisplacedFiles {
     }
 }
 
+/// The directory and the name that an operation gives to an inode.
+fn new_entry(op: &mut MutateOp) -> Option<(&mut InodeId, &mut Bytes)> {
+    match op {
+        MutateOp::Create { parent, name, .. }
+        | MutateOp::Mkdir { parent, name, .. }
+        | MutateOp::Rename { new_parent: parent, new_name: name, .. } => Some((parent, name)),
+        _ => None,
+    }
+}
+
 impl Shards {
-    /// Takes over a replayed operation that has failed, and returns true, if the shard may have kept its new file. `log` has
+    /// Takes over a replayed operation that has failed, and returns true, if the shard may have kept its inode. `log` has
     /// all operations that were not acknowledged before.
-    pub(super) fn note_displaced(&self, create: &ReplayedOp, error: &MetaError, log: &[ReplayedOp]) -> bool {
-        let (MutateOp::Create { parent, name, node: NewNode::File, exclusive, .. }, Some(ino)) =
-            (&create.logged.op, create.logged.ino)
-        else {
-            return false;
+    pub(super) fn note_displaced(&self, refused: &ReplayedOp, error: &MetaError, log: &[ReplayedOp]) -> bool {
+        let (mut create, Named { moved, victim }) = (refused.logged.clone(), refused.named);
+        let is_new = |ino: Option<InodeId>| {
+            let waiting = self.leases.contacts.displaced.lock();
+            waiting.iter().any(|it| Some(it.ino) == ino && !matches!(it.create.logged.op, MutateOp::Rename { .. }))
         };
-        if !matches!(error, MetaError::Posix(Errno::Exists | Errno::NoEntry)) {
-            return false;
+        let is_kept = matches!(error, MetaError::Posix(Errno::Exists | Errno::NoEntry));
+        let is_shared = matches!(create.op, MutateOp::Create { node: NewNode::File, exclusive: false, .. });
+        match create.op {
+            // Its entry at the end of the log is known already.
+            MutateOp::Rename { .. } if is_new(moved) => return true,
+            MutateOp::Unlink { .. } | MutateOp::Rmdir { .. } => return moved.is_none() && is_new(victim),
+            MutateOp::Rename { .. } if *error == MetaError::Posix(Errno::Exists) => create.ino = moved,
+            _ if is_kept => {}
+            _ => return false,
         }
+        let (Some(ino), Some((parent, name))) = (create.ino, new_entry(&mut create.op)) else { return false };
+        let mut entry = Some((*parent, name.clone()));
         let has_written = self.files.find(ino).is_some_and(|file| {
             let state = file.lock();
             state.touch.and(state.flushing_touch).written_to > 0
         });
-        let (mut entry, mut is_only_appended) = (Some((*parent, name.clone())), !exclusive && !has_written);
+        let mut is_only_appended = is_shared && !has_written;
         for ReplayedOp { logged, named, .. } in log.iter().filter(|it| it.inodes().any(|of| of == ino)) {
             match &logged.op {
                 MutateOp::Create { .. } | MutateOp::Accessed { .. } => continue,
@@ -83,15 +103,15 @@ impl Shards {
                 MutateOp::Rename { new_parent, new_name, .. } if named.moved == Some(ino) => {
                     entry = Some((*new_parent, new_name.clone()));
                 }
+                _ if named.victim != Some(ino) => {}
                 MutateOp::Rename { parent, name, how: RenameHow::Exchange, .. } => {
                     entry = Some((*parent, name.clone()))
                 }
-                MutateOp::Rename { .. } | MutateOp::Unlink { .. } => entry = None,
-                _ => {}
+                _ => entry = None,
             }
             is_only_appended = false;
         }
-        self.add_displaced(create.logged.clone(), entry, is_only_appended);
+        self.add_displaced(create, entry, is_only_appended);
         true
     }
 
@@ -148,7 +168,7 @@ async fn finish_all(fs: Filesystem) -> Result<(), ClientError> {
             && !Box::pin(join(&fs, &file, wanted)).await.unwrap_or(false)
         {
             // The report says where the file is.
-            if let (MutateOp::Create { parent, name, .. }, Some(found)) = (&mut file.create.logged.op, found.clone()) {
+            if let (Some((parent, name)), Some(found)) = (new_entry(&mut file.create.logged.op), found.clone()) {
                 (*parent, *name) = found;
             }
             tracing::error!(ino = %file.ino, ?found, "another node has taken a new file's name or directory");
@@ -165,29 +185,73 @@ fn only_timeout(error: ClientError) -> Result<(), ClientError> {
     if matches!(error, ClientError::TimedOut { .. }) { Err(error) } else { Ok(()) }
 }
 
-/// Links the file if it has no name. Returns its directory and name.
+/// Links the inode if it has no name. Returns its directory and name.
 async fn give_name(fs: &Filesystem, file: &DisplacedFile) -> Result<Option<(InodeId, Bytes)>, ClientError> {
-    let Some((parent, name)) = file.entry.clone() else { return Ok(None) };
-    let (ino, aside) = (file.ino, conflict_name(&name, file.ino));
-    let cred = &file.create.logged.cred.clone().checked_by_kernel();
-    let has_name = fs.getattr(ino).await?.nlink > 0;
-    for name in [name, aside.clone()] {
-        let found = match has_name {
-            true => fs.lookup(cred, parent, &name).await,
-            false => fs.link(cred, ino, parent, &name).await,
-        };
-        match found {
-            Ok(attr) if attr.ino == ino => return Ok(Some((parent, name))),
-            Ok(_) => {}
-            Err(error) => only_timeout(error)?,
+    let Attr { ino, kind, nlink, .. } = fs.getattr(file.ino).await?;
+    let interim = if kind == FileKind::Directory { link_directory(fs, ino).await? } else { None };
+    let at = match &interim {
+        Some((dir, name)) => Whereabouts::Interim(*dir, name),
+        None if nlink == 0 => Whereabouts::Unnamed,
+        None => Whereabouts::Named,
+    };
+    let aside = conflict_name(&file.entry.clone().map(|(_, name)| name).unwrap_or_default(), ino);
+    match (&file.entry, at) {
+        (Some((parent, name)), _) => {
+            let cred = file.create.logged.cred.clone().checked_by_kernel();
+            for name in [name.clone(), aside.clone()] {
+                if let Some(found) = place(fs, &cred, (ino, at), (*parent, name)).await? {
+                    return Ok(Some(found));
+                }
+            }
         }
+        (None, Whereabouts::Interim(dir, name)) => match fs.rmdir(&Cred::ROOT, dir, name).await {
+            // The log has not been able to move everything out of it.
+            Err(ClientError::Posix(Errno::NotEmpty)) => {}
+            removed => return removed.map(|()| None),
+        },
+        (None, _) => return Ok(None),
     }
-    if has_name {
+    if matches!(at, Whereabouts::Named) {
         return Ok(None);
     }
-    let dir = lost_and_found(fs).await?;
-    fs.link(&Cred::ROOT, ino, dir, &aside).await?;
-    Ok(Some((dir, aside)))
+    let found = place(fs, &Cred::ROOT, (ino, at), (lost_and_found(fs).await?, aside)).await?;
+    Ok(found.or(interim))
+}
+
+#[derive(Clone, Copy)]
+enum Whereabouts<'a> {
+    Named,
+    Unnamed,
+    /// See [`link_directory`].
+    Interim(InodeId, &'a [u8]),
+}
+
+/// Tries to give an entry to an inode that has no final one. Returns the entry if it is the inode's.
+async fn place(
+    fs: &Filesystem,
+    cred: &Cred,
+    (ino, at): (InodeId, Whereabouts<'_>),
+    (dir, name): (InodeId, Bytes),
+) -> Result<Option<(InodeId, Bytes)>, ClientError> {
+    let found = match at {
+        Whereabouts::Named => fs.lookup(cred, dir, &name).await.map(|found| found.ino),
+        Whereabouts::Unnamed => fs.link(cred, ino, dir, &name).await.map(|_| ino),
+        Whereabouts::Interim(from, old) => {
+            fs.rename(cred, (from, old), (dir, &name), RenameHow::NoReplace).await.map(|()| ino)
+        }
+    };
+    match found {
+        Ok(found) => Ok((found == ino).then_some((dir, name))),
+        Err(error) => only_timeout(error).map(|()| None),
+    }
+}
+
+/// Gives an unnamed directory an interim name in the parent that it records, because only a rename changes that. Returns
+/// the entry, or `None` if the directory has another one.
+async fn link_directory(fs: &Filesystem, ino: InodeId) -> Result<Option<(InodeId, Bytes)>, ClientError> {
+    let (dir, name) = (fs.origin_of(ino).await?, conflict_name(b".replayed", ino));
+    fs.link(&Cred::ROOT, ino, dir, &name).await.map(drop).or_else(only_timeout)?;
+    place(fs, &Cred::ROOT, (ino, Whereabouts::Named), (dir, name)).await
 }
 
 /// Appends the file to the one that has its name, and removes it. Returns false if it must stay.

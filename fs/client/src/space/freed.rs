@@ -31,7 +31,7 @@ impl FreedSpace {
 /// Whether an operation may free space.
 pub(crate) fn frees(op: &MutateOp) -> bool {
     match op {
-        MutateOp::Unlink { .. } | MutateOp::Rmdir { .. } => true,
+        MutateOp::Unlink { .. } | MutateOp::Rmdir { .. } | MutateOp::ReplaceUnchanged { .. } => true,
         MutateOp::Rename { how, .. } => *how == RenameHow::Replace,
         MutateOp::SetAttr { set, .. } => set.size.is_some(),
         _ => false,

@@ -85,6 +85,10 @@ impl Patch {
     }
 }
 
+pub(super) fn check_pages(offset: u64, (before, after): (&[u8], &[u8])) -> Result<(), ClientError> {
+    if before.len() == after.len() { check_end(offset, after.len()) } else { Err(forebay_types::Errno::Invalid.into()) }
+}
+
 /// The disjoint ranges that the patches cover, in order.
 fn spans(patches: &[Patch]) -> Vec<Range<u64>> {
     let mut ranges: Vec<Range<u64>> = patches.iter().map(Patch::bytes).collect();
@@ -169,10 +173,7 @@ impl Filesystem {
         (before, after): (Bytes, Bytes),
         let_go: impl Future<Output = ()>,
     ) -> Result<(), ClientError> {
-        check_end(offset, after.len())?;
-        if before.len() != after.len() {
-            return Err(forebay_types::Errno::Invalid.into());
-        }
+        check_pages(offset, (&before, &after))?;
         let file = self.files.get(ino);
         let (locks_lost, queued_at) = (file.times_lost(), self.shards.leases.now());
         // After the count was taken, so that one of the two shows a loss.
@@ -306,6 +307,7 @@ impl Filesystem {
             let span = forebay_types::ByteRange::new(offset, data.len() as u64);
             // A write that began before the patches were queued may have been buffered since the read.
             state.unstored(span).read(offset, &mut data);
+            let before = data.clone();
             let inside = batch.iter().filter(|patch| (span.offset..span.end()).contains(&patch.offset));
             for patch in inside {
                 if self.shards.leases.may_predate_outage(ino.shard(), patch.queued_at) {
@@ -314,7 +316,7 @@ impl Filesystem {
                     patch.apply(offset, &mut data);
                 }
             }
-            unsent = self.write_back.buffer_data((file.ino, &mut state), offset, (None, data.into()));
+            unsent = self.write_back.buffer_pages((file.ino, &mut state), offset, (&before, data.into()));
         }
         if conflicts {
             tracing::error!(%ino, "dropped mapped stores that conflict with another node's changes");

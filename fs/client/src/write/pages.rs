@@ -8,7 +8,7 @@ use forebay_types::{ByteRange, Errno, InodeId, LeaseMode};
 use futures::FutureExt;
 use futures::future::FusedFuture;
 
-use super::check_end;
+use super::merge::check_pages;
 use crate::ClientError;
 use crate::file::{File, FileState, Touch};
 use crate::filesystem::Filesystem;
@@ -16,7 +16,7 @@ use crate::grants::Admission;
 use crate::write_back::Pieces;
 
 impl Filesystem {
-    /// Buffers data that the page cache writes back.
+    /// Buffers pages that the page cache writes back. `before` is what they held before the stores, and has their length.
     ///
     /// Like [`Self::write`], this delays its return while too much is dirty, which throttles the process that dirties
     /// the pages. It stops waiting when `let_go` completes; the data is then kept and flushed as soon as possible. It
@@ -29,10 +29,10 @@ impl Filesystem {
         &self,
         ino: InodeId,
         offset: u64,
-        data: Bytes,
+        (before, data): (Bytes, Bytes),
         let_go: impl Future<Output = ()>,
     ) -> Result<(), ClientError> {
-        check_end(offset, data.len())?;
+        check_pages(offset, (&before, &data))?;
         let file = self.files.get(ino);
         let (range, mut let_go) = (ByteRange::new(offset, data.len() as u64), pin!(let_go.fuse()));
         let mut pieces = |_: &mut FileState| Ok(vec![(offset, data.clone())]);
@@ -43,7 +43,7 @@ impl Filesystem {
             },
             () = &mut let_go => {}
         }
-        let dirty = self.write_back.buffer_data((ino, &mut file.lock()), offset, (None, data));
+        let dirty = self.write_back.buffer_pages((ino, &mut file.lock()), offset, (&before, data));
         if self.write_back.must_throttle(dirty) && !let_go.is_terminated() {
             return self.flush_until(file, let_go).await;
         }

@@ -1,5 +1,6 @@
 //! Takes data into the buffers, and makes writers wait while too much of it is dirty.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -19,7 +20,47 @@ const FILE_PART_OF_DIRTY_LIMIT: u64 = 8;
 
 const FILE_DIRTY_LIMIT_BYTES: (u64, u64) = (32 << 20, 128 << 20);
 
+/// The runs of mapped pages that applications have stored to. A store leaves some bytes of a number as they were, and an
+/// array must not become an extent per number. So a run goes on while each word of 8 bytes has a change.
+fn stored_runs(before: &[u8], after: &[u8]) -> Vec<Range<usize>> {
+    const WORD: usize = 8;
+    let mut runs: Vec<Range<usize>> = Vec::new();
+    for (word, (before, after)) in before.chunks(WORD).zip(after.chunks(WORD)).enumerate() {
+        let differs = |at: &usize| before[*at] != after[*at];
+        let Some(last) = (before != after).then(|| (0..after.len()).rfind(differs)).flatten() else { continue };
+        let (start, end) = (word * WORD, word * WORD + last + 1);
+        match runs.last_mut() {
+            Some(run) if run.end + WORD > start => run.end = end,
+            _ => runs.push(start + (0..last).find(differs).unwrap_or(last)..end),
+        }
+    }
+    runs
+}
+
 impl WriteBack {
+    /// [`Self::buffer_data`] for mapped pages, with what they held before the stores.
+    pub(crate) fn buffer_pages(
+        &self,
+        (ino, state): (InodeId, &mut FileState),
+        offset: u64,
+        (before, after): (&[u8], Bytes),
+    ) -> u64 {
+        let (range, mut padding) = (ByteRange::new(offset, after.len() as u64), std::mem::take(&mut state.padding));
+        // Bytes that are buffered already remain what they are.
+        let mut gap = offset;
+        for (at, piece) in state.unstored(range).pieces() {
+            padding.insert(ByteRange::between(gap, at));
+            gap = at + piece.len() as u64;
+        }
+        padding.insert(ByteRange::between(gap, range.end()));
+        for run in stored_runs(before, &after) {
+            padding.remove(ByteRange::new(offset + run.start as u64, run.len() as u64));
+        }
+        let unsent = self.buffer_data((ino, state), offset, (None, after));
+        state.padding = padding;
+        unsent
+    }
+
     /// [`Self::buffer_write`] for data that is no append.
     pub(crate) fn buffer_data(
         &self,
@@ -39,7 +80,9 @@ impl WriteBack {
     ) -> u64 {
         let before = state.dirty.bytes();
         state.unleased_since_ms = state.replays_since_ms();
-        state.touch = state.touch.with_write(ByteRange::new(offset, data.len() as u64), appends);
+        let range = ByteRange::new(offset, data.len() as u64);
+        state.padding.remove(range);
+        state.touch = state.touch.with_write(range, appends);
         state.touch.at = Some(wall_clock());
         let Touch { at, drop_privileges, .. } = state.touch;
         let has_range_lease = state.ranges.may_be_dirty() && self.shards.leases.mode(ino) != Some(LeaseMode::Exclusive);

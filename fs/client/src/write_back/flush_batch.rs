@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use forebay_cache::WriteBuffer;
+use forebay_meta::RangeSet;
+use forebay_types::ByteRange;
 use tokio::time::Instant;
 
 use super::WriteBack;
@@ -33,6 +35,11 @@ pub(super) struct FlushBatch<'a> {
     done: bool,
 }
 
+/// The range of each piece.
+pub(super) fn ranges_of(data: &WriteBuffer) -> impl Iterator<Item = ByteRange> {
+    data.pieces().map(|(at, piece)| ByteRange::new(at, piece.len() as u64))
+}
+
 impl WriteBack {
     /// Takes a file's dirty data before offset `end`, if there is any. The caller holds the flush lock.
     pub(super) fn take_dirty<'a>(&'a self, file: &'a Arc<File>, end: u64) -> Option<FlushBatch<'a>> {
@@ -40,7 +47,8 @@ impl WriteBack {
         if state.dirty.pieces().next().is_none_or(|(first, _)| first >= end) {
             return None;
         }
-        let behind = self.shards.cluster.options().delegate && state.opens == 0;
+        // A commit with padding must stay out of the operation log, because the shard may refuse it.
+        let behind = self.shards.cluster.options().delegate && state.opens == 0 && state.padding.is_empty();
         let buffer = Arc::new(state.dirty.take_below(end));
         state.journaled.begin_flush(end);
         let prewritten = state.take_prewritten();
@@ -99,11 +107,23 @@ impl FlushBatch<'_> {
         self.file.times_lost() == self.lost
     }
 
+    /// The [padding](FileState::padding) in these ranges of its data.
+    pub fn padding(&self, ranges: impl Iterator<Item = ByteRange>) -> Vec<ByteRange> {
+        let state = self.file.lock();
+        let has_any = self.through.is_none() && !state.padding.is_empty();
+        ranges.take_while(|_| has_any).flat_map(|range| state.padding.within(range)).collect()
+    }
+
     /// Ends the flush: the data is committed, or no longer needed.
     pub fn done(mut self) {
         self.done = true;
         let mut state = self.file.lock();
         state.known.clear();
+        if !state.padding.is_empty() {
+            let still_dirty = Vec::from_iter(ranges_of(&state.dirty).flat_map(|range| state.padding.within(range)));
+            state.padding = RangeSet::default();
+            still_dirty.into_iter().for_each(|range| state.padding.insert(range));
+        }
         if self.through.is_none() {
             state.journaled.end_flush();
         }

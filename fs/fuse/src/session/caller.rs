@@ -37,6 +37,8 @@ const HARMLESS: [i32; 8] = [
 ];
 /// `PF_EXITING`: the process is exiting and will run no more user code.
 const EXITING: u64 = 4;
+/// The field of `/proc/PID/stat` that has the wait status.
+const EXIT_CODE: usize = 52;
 
 fn set(signals: &[i32]) -> Set {
     signals.iter().fold(0, |set, signal| set | 1 << (signal - 1))
@@ -69,6 +71,10 @@ impl Signals {
         signals
     }
 
+    fn of(pid: u32) -> Self {
+        Self::parse(&std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default())
+    }
+
     fn urgency(self) -> Urgency {
         let taken = self.pending & !self.blocked & !self.ignored;
         let deadly = taken & !self.caught & !set(&HARMLESS);
@@ -82,8 +88,19 @@ impl Signals {
 
 /// Returns the urgency of a thread's pending signals; `Later` if the thread is not visible or has exited.
 pub(super) fn urgency(pid: u32) -> Urgency {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    Signals::parse(&status).urgency()
+    Signals::of(pid).urgency()
+}
+
+/// Whether a process has a handler for each of these signals.
+pub fn catches<const N: usize>(pid: u32, signals: [i32; N]) -> [bool; N] {
+    let caught = Signals::of(pid).caught;
+    signals.map(|signal| caught & set(&[signal]) != 0)
+}
+
+/// The wait status of a process that has ended, until its parent takes it.
+pub(super) fn zombie_status(pid: u32) -> Option<i32> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    field(&stat, EXIT_CODE).filter(|_| field(&stat, 3) == Some('Z'))
 }
 
 /// Whether a thread is exiting, so that no signal reaches it and no application sees its reply.
@@ -100,12 +117,27 @@ pub fn has_stopped(pid: u32, or_is_stuck: bool) -> bool {
     })
 }
 
-/// Whether a thread is closing its files because its process was killed, or exits with an error.
-pub fn is_failing(pid: u32) -> bool {
-    const EXIT_CODE: usize = 52;
+/// Why a thread closes a file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Closing {
+    /// It has called `close`, or exits with 0.
+    Itself,
+    /// It has called `execve`.
+    Executing,
+    /// Its process was killed, or exits with an error.
+    Failing,
+}
+
+/// Finds out why a thread that waits for a FLUSH closes its file.
+pub fn closing(pid: u32) -> Closing {
     let read = |name| std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/{name}")).unwrap_or_default();
-    // `stat` takes a lock that `execve` holds while it closes files. `statm` takes none, and an exit has freed the memory.
-    read("statm").starts_with("0 ") && field(&read("stat"), EXIT_CODE).is_some_and(|code: i32| code != 0)
+    // `stat` takes a lock that `execve` holds while it closes files. `statm` takes none. An exit has freed the memory, and
+    // `execve` has not loaded any code yet.
+    match read("statm").split(' ').collect::<Vec<_>>()[..] {
+        ["0", ..] if field(&read("stat"), EXIT_CODE).is_some_and(|code: i32| code != 0) => Closing::Failing,
+        [pages, _, _, "0", ..] if pages != "0" => Closing::Executing,
+        _ => Closing::Itself,
+    }
 }
 
 /// Whether a thread of this process is in an uninterruptible wait, such as for a page.

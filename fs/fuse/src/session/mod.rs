@@ -20,6 +20,7 @@ pub mod own_calls;
 mod pause;
 mod pending;
 mod probe;
+mod process;
 mod requests;
 
 use std::io;
@@ -39,12 +40,13 @@ use pause::Gate;
 use requests::Requests;
 
 pub use blocking::Blocking;
-pub use caller::{has_stopped, is_ending, is_failing, is_killed_program_stuck};
+pub use caller::{Closing, catches, closing, has_stopped, is_ending, is_killed_program_stuck};
 pub use negotiate::{Negotiated, Settings};
 pub use notifier::Notifier;
 pub use pause::{Control, LockWait};
 pub use pending::Context;
 pub use probe::{Probe, Probed};
+pub use process::{exit_status, until_ended};
 
 /// Buffer space for a request's headers, in addition to its data.
 const REQUEST_FIXED_BYTES: usize = 4096;

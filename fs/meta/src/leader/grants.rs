@@ -9,7 +9,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use bytes::Bytes;
 use forebay_env::Kv;
 use forebay_types::{Attr, Cred, Errno, FileKind, FsId, InodeId, LeaseMode, OpId, SessionId, Timestamp, limits};
-use forebay_wire::lease::{leased_inode, permissions_of};
+use forebay_wire::lease::{leased_inode, permissions_of, users_of};
 use forebay_wire::meta::{
     DirEntry, Grant, MetaAnswer, MetaError, MetaReply, MutateOp, Mutation, ReadOp, SnapshotRead, SortedEntry,
 };
@@ -17,9 +17,10 @@ use forebay_wire::meta::{
 use crate::error::ShardError;
 use crate::leader::early_read::EarlyRead;
 use crate::leader::held_replies::LeaderLeases;
-use crate::leader::lease::{Exclusive, LeasePriority, LeaseTable};
+use crate::leader::lease::{Exclusive, Inquiry, LeasePriority, LeaseTable};
 use crate::leader::open::OpenTable;
 use crate::leader::write_grants::try_write_lease;
+use crate::namespace::dir::moving_names;
 use crate::shard::Shard;
 use crate::touch::{made_by_client, revealed_inode, written};
 
@@ -33,15 +34,15 @@ pub struct Requester<'a> {
 }
 
 /// The inodes that a read waits for other sessions to flush or release. The read is retried after every change to the
-/// lease table, so its reply is only built once none are left.
+/// lease table, so its reply is only built once none are left. It also has the read's questions to other sessions.
 #[derive(Default, PartialEq, Eq, Debug)]
-pub struct PendingFlushes(Vec<InodeId>);
+pub struct PendingFlushes(Vec<InodeId>, Inquiry);
 
 impl PendingFlushes {
     /// Creates the set from a list of inodes.
     #[cfg(test)]
     pub fn of(inodes: &[InodeId]) -> Self {
-        Self(inodes.to_vec())
+        Self(inodes.to_vec(), Inquiry::default())
     }
 
     /// Keeps those of `inodes` that cannot be read yet, and returns whether there are none. Checks all of them, so that
@@ -90,7 +91,7 @@ pub fn finish_read<K: Kv>(
     }
     table.make_room(now);
     let here = |ino: &InodeId| ino.shard() == shard.id();
-    let PendingFlushes(before) = std::mem::take(pending_flushes);
+    let before = std::mem::take(&mut pending_flushes.0);
     if !pending_flushes.retain_blocked(before, |ino| table.may_read((by.fs, ino), by.session, now)) {
         return Ok(None);
     }
@@ -107,6 +108,17 @@ pub fn finish_read<K: Kv>(
         ReadOp::Snapshot(SnapshotRead::Unsent { inodes }) if by.cred.uid == 0 => {
             let sessions = forebay_wire::meta::SnapshotReply::Unsent(table.unsent(by.fs, inodes.as_deref(), now));
             return Ok(Some(MetaReply::Snapshot(Box::new(sessions)).into()));
+        }
+        &ReadOp::CheckUse { ino, runs } => {
+            if runs {
+                opens.note_run((by.fs, ino), by.session);
+            } else if shard.attr(by.fs, ino)?.is_none_or(|attr| attr.mode & 0o111 == 0) {
+                return Ok(Some(MetaReply::Done.into()));
+            }
+            let others = opens.possible_users((by.fs, ino), by.session, !runs);
+            let is_used = table.is_used((by.fs, users_of(ino, !runs)), &others, &mut pending_flushes.1, now);
+            let reply = |is_used| if is_used { MetaReply::Error(Errno::Busy.into()) } else { MetaReply::Done };
+            return Ok(is_used.map(reply).map(MetaAnswer::from));
         }
         ReadOp::Close { ino, .. } => table.revoke_ranges((by.fs, *ino), by.session, now),
         _ => {}
@@ -362,6 +374,8 @@ impl<K: Kv> GrantBuilder<'_, K> {
         };
         if let Some(attr) = attr.filter(|attr| attr.kind == FileKind::Directory)
             && let Some(short_ttl) = self.table.short_ttl((self.fs, ino), self.to, self.now)
+            // A lock does not change the version, so the client would go on using what it has cached of that name.
+            && moving_names(&self.shard.view(Timestamp::default()), self.fs, ino).is_ok_and(|names| names.is_empty())
         {
             self.push(attr, LeaseMode::Shared, Some((short_ttl / 1000) as u32));
         }

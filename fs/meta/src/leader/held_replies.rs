@@ -22,6 +22,9 @@ pub enum HeldReply {
     Mutation(OpId),
     /// The reply to a transaction step, sent to the shard that requested it.
     Step(TxnId, u32),
+    /// The first steps of a transaction that moves or replaces a name. Their effects must not be visible while another
+    /// session caches that name, and its lock keeps it from being read again.
+    Start(TxnId),
 }
 
 impl HeldReply {
@@ -86,6 +89,9 @@ impl LeaderLeases {
     /// released, and records which of the originator's cached inodes changed.
     pub fn applied(&mut self, input: &Input, applied: &Applied, now_ns: u64) {
         self.table.make_room(now_ns);
+        if !applied.changed.is_empty() || applied.reply.is_none() {
+            self.table.missed.record(input);
+        }
         if rearranges_names(input) {
             self.table.end_era();
         }
@@ -128,6 +134,9 @@ impl LeaderLeases {
         }
         self.change(by_originator, applied.author, told, now_ns);
         self.change(by_anyone, None, told, now_ns);
+        if let Some((txn, dir)) = locked_directory(input, applied) {
+            self.change(vec![dir], applied.author, Some(HeldReply::Start(txn)), now_ns);
+        }
         if let (Some(told), Some((requester, dirs))) = (told, unchanged_directories(input, applied))
             && let Some(barrier) = self.table.looked_at(dirs, Some(requester), now_ns)
         {
@@ -150,6 +159,16 @@ impl LeaderLeases {
             !barriers.is_empty()
         });
     }
+}
+
+/// The transaction that an entry has started to move or replace a name, and the directory of that name.
+fn locked_directory(input: &Input, applied: &Applied) -> Option<(TxnId, Inode)> {
+    let Input::Mutate(m) = input else { return None };
+    let (MutateOp::Rename { parent, .. } | MutateOp::ReplaceUnchanged { parent, .. }) = m.op else { return None };
+    applied.effects.iter().find_map(|effect| match effect {
+        crate::Effect::Send(round) if round.needs_revocations() => Some((round.txn, (m.fs, parent))),
+        _ => None,
+    })
 }
 
 /// The session and the directories whose contents a reply reveals without changing them: a name operation failed, or a

@@ -137,3 +137,25 @@ fn held_reply_is_not_sent_in_a_later_term() {
     assert_eq!(leader_leases.can_reply(told, 6, 0), Err(MetaError::Busy));
     assert_eq!(leader_leases.can_reply(told, 7, 0), Ok(true));
 }
+
+#[test]
+fn cross_shard_rename_starts_once_no_other_session_caches_the_old_name() {
+    use crate::tests::world::World;
+    let (mut world, mut leader_leases) = (World::new(4, 1), leader_leases());
+    let dirs = Vec::from_iter((0..8).map(|n| world.mkdir(&Cred::ROOT, InodeId::ROOT, &format!("d{n}"), 0o755)));
+    let new_parent = dirs.into_iter().find(|dir| dir.shard() != ShardId(0)).unwrap();
+    world.create(&Cred::ROOT, InodeId::ROOT, "old", 0o644);
+    let (parent, how, expected) = (InodeId::ROOT, forebay_wire::meta::RenameHow::Replace, Vec::new());
+    let op = MutateOp::Rename { parent, name: "old".into(), new_parent, new_name: "new".into(), how, expected };
+    let input = Input::Mutate(Box::new(world.mutation(AUTHOR, &Cred::ROOT, op)));
+    assert_eq!(world.submit(ShardId(0), input.clone()), None);
+    let applied = world.applied.last().unwrap();
+    let [crate::Effect::Send(round)] = &applied.effects[..] else { panic!("{applied:?}") };
+    for session in [AUTHOR, OTHER] {
+        leader_leases.table.share((FS, parent), session, 0).unwrap();
+    }
+    leader_leases.applied(&input, applied, 0);
+    assert!(!can_reply(&mut leader_leases, HeldReply::Start(round.txn), 0));
+    leader_leases.table.give(OTHER, (FS, parent), None, 1);
+    assert!(can_reply(&mut leader_leases, HeldReply::Start(round.txn), 0));
+}

@@ -45,6 +45,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use forebay_types::{FsId, InodeId, LeaseMode, SessionId, limits};
 use forebay_wire::lease::Revoke;
 
+use crate::MissedChanges;
+pub use closes::Inquiry;
 use flush::Flush;
 use holders::{Census, Holder};
 pub use news::News;
@@ -100,6 +102,8 @@ pub struct LeaseTable {
     shared: SharedFiles,
     flushes: BTreeMap<FsId, Flush>,
     unsent: BTreeMap<SessionId, unsent::Unsent>,
+    /// For the replays of those sessions.
+    pub missed: MissedChanges,
     /// Sessions that may hold an earlier leader's leases and have not confirmed a registration with this one. They are
     /// waited for until `awaited_until`.
     awaited: BTreeSet<SessionId>,
@@ -137,7 +141,7 @@ struct Member {
     /// The number of the last revocation queued in `revokes`.
     told: u64,
     revokes: VecDeque<Revoke>,
-    closes: closes::Questions,
+    questions: BTreeMap<Inode, closes::Questions>,
     inodes: BTreeSet<Inode>,
 }
 

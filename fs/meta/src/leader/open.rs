@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_types::{FsId, InodeId, SessionId, ShardId, Timestamp};
-use forebay_wire::meta::{FsckReply, MetaError, OpenInode};
+use forebay_wire::meta::{FsckReply, MetaError, OpenInode, PeerAction, PeerStep};
 
 use super::close_times::CloseTimes;
 use super::host_mutations::HostSequence;
@@ -29,6 +29,10 @@ type Inode = (FsId, InodeId);
 struct Opened {
     /// Whether any of its opens was for writing.
     write: bool,
+    /// The same, without the opens that ask for no access.
+    is_writer: bool,
+    /// Whether the session has been about to run the file.
+    has_run: bool,
     /// The sequence number of its last `Open`; 0 if the file was opened by its creation, which no older request can
     /// follow.
     turn: u64,
@@ -130,6 +134,20 @@ impl OpenTable {
         self.open.get(&(fs, ino)).is_some_and(|sessions| sessions.values().any(|opened| opened.write))
     }
 
+    /// The sessions besides `asking` that may be running the file, or else writing it.
+    pub(crate) fn possible_users(&self, inode: Inode, asking: SessionId, run: bool) -> Vec<SessionId> {
+        let may_use = |opened: &Opened| if run { opened.has_run || !opened.is_writer } else { opened.is_writer };
+        let all = self.open.get(&inode).into_iter().flatten();
+        all.filter(|(session, opened)| **session != asking && may_use(opened)).map(|(session, _)| *session).collect()
+    }
+
+    /// Records that a session is about to run a file that it has open.
+    pub(crate) fn note_run(&mut self, inode: Inode, session: SessionId) {
+        if let Some(opened) = self.open.get_mut(&inode).and_then(|sessions| sessions.get_mut(&session)) {
+            opened.has_run = true;
+        }
+    }
+
     /// Serves [`FsckRead::Writers`](forebay_wire::meta::FsckRead::Writers). `joined` are the sessions that may have leases.
     pub fn writers(&self, fs: FsId, mut inodes: Vec<InodeId>, joined: &[SessionId]) -> FsckReply {
         if !self.incomplete || joined.iter().all(|session| self.is_registered(*session)) {
@@ -197,12 +215,24 @@ impl OpenTable {
     /// Opens an inode for a session. Returns false, and opens nothing, if the session closed it after sending this
     /// open.
     pub(crate) fn open(&mut self, fs: FsId, session: SessionId, ino: InodeId, write: bool, turn: u64) -> bool {
+        self.open_as((fs, ino), session, (write, write), turn)
+    }
+
+    /// [`Self::open`] that can allow a session to write although it has not asked for that.
+    pub(crate) fn open_as(
+        &mut self,
+        (fs, ino): Inode,
+        session: SessionId,
+        (write, is_writer): (bool, bool),
+        turn: u64,
+    ) -> bool {
         let is_late = |ended: &u64| turn != 0 && turn < *ended;
         if self.ended.get(&((fs, ino), session)).is_some_and(is_late) {
             return false;
         }
         let opened = self.open.entry((fs, ino)).or_default().entry(session).or_default();
         opened.write |= write;
+        opened.is_writer |= is_writer;
         opened.turn = opened.turn.max(turn);
         opened.ahead = false;
         true
@@ -299,6 +329,10 @@ fn removed_by(entry: &Entry) -> Vec<Inode> {
     let (fs, inodes) = match &entry.input {
         Input::Reap { fs, ino } => (*fs, std::slice::from_ref(ino)),
         Input::Mutate(mutation) => (mutation.fs, entry.closed.as_slice()),
+        // A writer must not open the file between the leader's look at the opens and the step.
+        Input::Peer(PeerStep { fs, action: PeerAction::DropUnchanged { ino, .. }, .. }) => {
+            (*fs, std::slice::from_ref(ino))
+        }
         Input::Peer(step) => (step.fs, entry.closed.as_slice()),
         Input::Answer { .. }
         | Input::Join { .. }

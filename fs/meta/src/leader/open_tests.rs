@@ -17,7 +17,7 @@ fn entry(closed: &[InodeId], input: Input) -> Entry {
         input,
         split_above: None,
         quiet_accesses: false,
-        keeps_new_files: false,
+        is_level_five: false,
     }
 }
 

@@ -60,6 +60,11 @@ impl TxnDriver {
         self.name
     }
 
+    /// See [`Round::needs_revocations`].
+    pub fn needs_revocations(&self) -> bool {
+        self.round.needs_revocations()
+    }
+
     /// The unanswered requests, at least one, each with its number and target shard. They may be sent concurrently; new
     /// ones appear only when all have replies.
     pub fn asks(&self) -> Vec<(usize, ShardId, MetaCall)> {

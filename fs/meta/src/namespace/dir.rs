@@ -76,6 +76,20 @@ pub(crate) fn holder(tx: &Tx<'_>, fs: FsId, dir: InodeId, name: &[u8]) -> Result
     tx.get("intent", &tx.keys.intent(fs, dir, name))
 }
 
+/// The names in a directory that a rename or a replacement has locked, in order. Only for reads.
+pub(crate) fn moving_names<'a>(tx: &Tx<'a>, fs: FsId, dir: InodeId) -> Result<Vec<&'a [u8]>, Fault> {
+    let ((first, end), mut names) = (tx.keys.of_inode(b'N', fs, dir), Vec::new());
+    for key in tx.locked_names.into_iter().flat_map(|all| all.range(first.clone()..end.clone())) {
+        let name = &key[first.len()..];
+        if let Some(txn) = holder(tx, fs, dir, name)?
+            && crate::txn::moves_name(tx, txn)?
+        {
+            names.push(name);
+        }
+    }
+    Ok(names)
+}
+
 /// Locks a name for a transaction.
 pub(crate) fn hold(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, name: &[u8], txn: TxnId) {
     tx.put(tx.keys.intent(fs, dir, name), &txn);

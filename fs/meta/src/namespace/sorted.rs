@@ -22,6 +22,7 @@ pub(crate) fn page(by: &Reader<'_>, part: InodeId, from: &[u8], limit: u32, xatt
     let (first, end) = tx.keys.of_inode(b'D', *fs, part);
     // One extra row shows whether there are more.
     let rows = tx.scan(&(tx.keys.dentry(*fs, part, from), end), limit + 1)?;
+    let limit = by.listable(part, rows.iter().take(limit).map(|(key, _)| &key[first.len()..]))?;
     let dentries = rows.iter().take(limit).map(|(_, value)| decode("dentry", value));
     let dentries = dentries.collect::<Result<Vec<Dentry>, _>>()?;
     let here: Vec<InodeId> = dentries.iter().map(|dentry| dentry.ino).filter(|ino| ino.shard() == tx.me).collect();

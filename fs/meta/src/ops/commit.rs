@@ -87,7 +87,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, new: &New<'_>) 
     extents::put_all(tx, m.fs, &mut inode, end, new.extents.iter().filter_map(|extent| extent.clip(file)))?;
     if let Some(at) = new.touch {
         let at = at.max(inode.attr.ctime).min(tx.now);
-        inode.attr.mtime = at;
+        tx.set_mtime(&mut inode, at);
         inode.attr.ctime = inode.attr.ctime.max(at);
         access::drop_privileges(tx, m.fs, &mut inode, new.drop_privileges || m.cred.uid != 0);
     }

@@ -23,7 +23,7 @@ pub(super) struct New<'a> {
     pub open: bool,
 }
 
-fn kind_of(node: &NewNode) -> FileKind {
+pub(super) fn kind_of(node: &NewNode) -> FileKind {
     match node {
         NewNode::File => FileKind::Regular,
         NewNode::Symlink(_) => FileKind::Symlink,
@@ -34,7 +34,7 @@ fn kind_of(node: &NewNode) -> FileKind {
     }
 }
 
-fn check_node(node: &NewNode, uid: u32) -> Result<(), Errno> {
+pub(super) fn check_node(node: &NewNode, uid: u32) -> Result<(), Errno> {
     match node {
         NewNode::Symlink(target) if target.is_empty() => Err(Errno::NoEntry),
         NewNode::Symlink(target) if target.len() > limits::SYMLINK_MAX => Err(Errno::NameTooLong),
@@ -42,6 +42,21 @@ fn check_node(node: &NewNode, uid: u32) -> Result<(), Errno> {
         NewNode::CharDevice(_) | NewNode::BlockDevice(_) if uid != 0 => Err(Errno::NotPermitted),
         _ => Ok(()),
     }
+}
+
+/// Builds a new inode without writing it.
+pub(super) fn born(tx: &Tx<'_>, birth: NewInode, node: &NewNode) -> Inode {
+    let mut inode = dir::born(tx, birth);
+    match node {
+        NewNode::Symlink(target) => {
+            inode.attr.mode = 0o777;
+            inode.attr.size = target.len() as u64;
+            inode.target = target.clone();
+        }
+        NewNode::CharDevice(rdev) | NewNode::BlockDevice(rdev) => inode.attr.rdev = *rdev,
+        NewNode::File | NewNode::Fifo | NewNode::Socket => {}
+    }
+    inode
 }
 
 /// Creates several files. The first refusal refuses the whole mutation, which the caller rolls back.
@@ -83,16 +98,7 @@ pub(super) fn apply(
     let ino = dir::next_ino(tx)?;
     let (class, quota_dir) = (parent.class, parent.quota_dir);
     let birth = NewInode { ino, kind, parent: parent.home(), uid: m.cred.uid, class, quota_dir, inherited };
-    let mut inode = dir::born(tx, birth);
-    match new.node {
-        NewNode::Symlink(target) => {
-            inode.attr.mode = 0o777;
-            inode.attr.size = target.len() as u64;
-            inode.target = target.clone();
-        }
-        NewNode::CharDevice(rdev) | NewNode::BlockDevice(rdev) => inode.attr.rdev = *rdev,
-        NewNode::File | NewNode::Fifo | NewNode::Socket => {}
-    }
+    let mut inode = born(tx, birth, new.node);
     dir::insert_inode(tx, m.fs, &mut inode)?;
     if let Some(content) = content {
         fill(tx, m, &mut inode, content)?;

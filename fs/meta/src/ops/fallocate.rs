@@ -42,7 +42,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, shape: Shape) -
     if !keep_size {
         inode.attr.size = inode.attr.size.max(range.end());
     }
-    inode.attr.mtime = tx.now;
+    tx.set_mtime(&mut inode, tx.now);
     inode.attr.ctime = tx.now;
     access::drop_privileges(tx, m.fs, &mut inode, drop_privileges || m.cred.uid != 0);
     tx.put_inode(m.fs, &mut inode);

@@ -54,6 +54,9 @@ pub(crate) fn mutate(tx: &mut Tx<'_>, m: &Mutation, placements: &[(PgId, Geometr
             return mkdir::apply(tx, m, *parent, name, *mode, placement);
         }
         MutateOp::Unlink { parent, name } => return unlink::apply(tx, m, *parent, name),
+        MutateOp::ReplaceUnchanged { parent, name, old, content, new } => {
+            return crate::txn::replace::begin(tx, m, (*parent, name), (*old, *content), *new);
+        }
         MutateOp::Rmdir { parent, name, expected } => return rmdir::apply(tx, m, *parent, name, expected),
         MutateOp::Rename { parent, name, new_parent, new_name, how, expected } => {
             let from = rename::Place { dir: *parent, name };

@@ -4,14 +4,15 @@
 //! its [history](crate::history).
 
 use forebay_types::{Errno, FileKind, InodeId, limits};
-use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Named, NewNode, Overlap, ReplayedOp};
+use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Named, Overlap, ReplayedOp};
 
 use crate::error::Fault;
 use crate::namespace::access::{self, Inherited};
 use crate::namespace::dir::{self, NewInode};
 use crate::namespace::name::conflict_name;
-use crate::ops::{logged, tmpfile};
+use crate::ops::{create, logged, tmpfile};
 use crate::quota;
+use crate::record::Inode;
 use crate::tx::Tx;
 use crate::txn::let_go;
 
@@ -40,26 +41,25 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[ReplayedOp]) -> Result
 /// Gives a new or renamed inode whose name is taken its [`conflict_name`]. Its contents are in no conflict, and may be the
 /// only copy. Later operations also rely on its old name being free.
 ///
-/// For a new file it returns what the client is told: `Exists` if it has that name, and `NoEntry` if it has none.
+/// Returns the operation's error in the reply, from which the client learns where the inode is: `Exists` if it has that
+/// name, and `NoEntry` if it has none. With `None` the original error stays.
 fn keep(tx: &mut Tx<'_>, m: &Mutation, refused: &ReplayedOp, error: &MetaError) -> Result<Option<Errno>, Fault> {
     let Some(ino) = refused.logged.ino.or(refused.named.moved) else { return Ok(None) };
+    // A create that says it moves something was made under a lost lock.
+    let is_new = tx.is_level_five && refused.named.moved.is_none();
     let mut aside = ReplayedOp::new(refused.logged.clone(), Named { victim: None, ..refused.named });
-    match &mut aside.logged.op {
-        MutateOp::Mkdir { name, .. } | MutateOp::Rename { new_name: name, .. } => {
-            *name = conflict_name(name, ino);
-            attempt(tx, |tx| one(tx, m, &aside)).map(|_| None)
-        }
-        // A create that says it moves something was made under a lost lock.
-        MutateOp::Create { name, .. } if tx.keeps_new_files && refused.named.moved.is_none() => {
-            *name = conflict_name(name, ino);
-            // In a split directory its own name may be free, on another shard.
-            if !matches!(error, MetaError::Split { .. }) && attempt(tx, |tx| one(tx, m, &aside))? {
-                return Ok(Some(Errno::Exists));
-            }
-            Ok(attempt(tx, |tx| create_unnamed(tx, m, &refused.logged, ino))?.then_some(Errno::NoEntry))
-        }
-        _ => Ok(None),
+    let name = match &mut aside.logged.op {
+        MutateOp::Mkdir { name, .. } | MutateOp::Rename { new_name: name, .. } => name,
+        MutateOp::Create { name, .. } if is_new => name,
+        _ => return Ok(None),
+    };
+    *name = conflict_name(name, ino);
+    // In a split directory its own name may be free, on another shard.
+    let may_be_free = is_new && matches!(error, MetaError::Split { .. });
+    if !may_be_free && attempt(tx, |tx| one(tx, m, &aside))? {
+        return Ok(tx.is_level_five.then_some(Errno::Exists));
     }
+    Ok((is_new && attempt(tx, |tx| create_unnamed(tx, m, &refused.logged, ino))?).then_some(Errno::NoEntry))
 }
 
 /// Returns false, and changes nothing, if `work` is refused.
@@ -74,13 +74,16 @@ fn attempt(tx: &mut Tx<'_>, work: impl FnOnce(&mut Tx<'_>) -> Result<(), Fault>)
     }
 }
 
-/// Creates a file whose directory has been removed, frozen or split as `O_TMPFILE` would. Its client then links it.
+/// Creates an inode whose directory has been removed, frozen or split, without a name. Its client then links it. If that
+/// has crashed, a file ends as after `O_TMPFILE`, and `fsck` finds a directory.
 fn create_unnamed(tx: &mut Tx<'_>, m: &Mutation, logged: &LoggedOp, ino: InodeId) -> Result<(), Fault> {
-    let MutateOp::Create { parent, node: NewNode::File, mode, .. } = logged.op else {
-        return Err(Errno::Invalid.into());
+    let (parent, mode, node) = match &logged.op {
+        MutateOp::Create { parent, mode, node, .. } => (*parent, *mode, Some(node)),
+        MutateOp::Mkdir { parent, mode, .. } => (*parent, *mode, None),
+        _ => return Err(Errno::Invalid.into()),
     };
     logged::need_unused(tx, m, ino)?;
-    let (cred, kind) = (&logged.cred, FileKind::Regular);
+    let (cred, kind) = (&logged.cred, node.map_or(FileKind::Directory, create::kind_of));
     let dir = tx.inode(m.fs, parent)?.filter(|dir| dir.is_dir() && dir.attr.nlink > 0 && !dir.frozen);
     // Its mode was chosen for the users who could enter its directory.
     let private = Inherited { gid: cred.gid, mode: mode.mode & 0o700, acl: None, default_acl: None };
@@ -88,12 +91,19 @@ fn create_unnamed(tx: &mut Tx<'_>, m: &Mutation, logged: &LoggedOp, ino: InodeId
         Some(dir) => (dir.home(), dir.class, dir.quota_dir, access::inherit(&dir, cred, mode, kind)),
         None => (InodeId::ROOT, Default::default(), None, private),
     };
-    tmpfile::insert(tx, m, NewInode { ino, kind, parent, uid: cred.uid, class, quota_dir, inherited }, true).map(drop)
+    let birth = NewInode { ino, kind, parent, uid: cred.uid, class, quota_dir, inherited };
+    let Some(node) = node else {
+        let mut inode = Inode { linkable: true, ..dir::born(tx, birth) };
+        return dir::insert_inode(tx, m.fs, &mut inode);
+    };
+    create::check_node(node, cred.uid)?;
+    let inode = create::born(tx, birth, node);
+    tmpfile::insert(tx, m, inode, true).map(drop)
 }
 
 /// A rename or removal of an inode that was [kept](keep) beside its name, changed to find it there.
 fn follow_aside(tx: &Tx<'_>, m: &Mutation, replayed: &ReplayedOp) -> Result<Option<ReplayedOp>, Fault> {
-    if !tx.keeps_new_files || replayed.named == Named::default() {
+    if !tx.is_level_five || replayed.named == Named::default() {
         return Ok(None);
     }
     let (mut followed, named) = (replayed.clone(), replayed.named);

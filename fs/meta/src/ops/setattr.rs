@@ -45,7 +45,9 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ino: InodeId, set: &SetAttr) 
         SetTime::At(time) => time,
     };
     inode.attr.atime = set.atime.map_or(inode.attr.atime, at);
-    inode.attr.mtime = set.mtime.map_or(inode.attr.mtime, at);
+    if let Some(time) = set.mtime {
+        tx.set_mtime(&mut inode, at(time));
+    }
     inode.class = set.class.unwrap_or(inode.class);
     inode.attr.ctime = tx.now;
     tx.put_inode(m.fs, &mut inode);
@@ -107,7 +109,7 @@ fn resize(tx: &mut Tx<'_>, m: &Mutation, inode: &mut Inode, size: u64) -> Result
         crate::data::reservation::release(tx, m.fs, inode, ByteRange::between(size, u64::MAX))?;
     }
     inode.attr.size = size;
-    inode.attr.mtime = tx.now;
+    tx.set_mtime(inode, tx.now);
     access::drop_privileges(tx, m.fs, inode, m.cred.uid != 0);
     Ok(())
 }

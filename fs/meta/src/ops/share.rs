@@ -85,7 +85,7 @@ pub(crate) fn map(tx: &mut Tx<'_>, fs: FsId, mut file: Inode, shared: &SharedByt
     extents::put_all(tx, fs, &mut file, shared.range.offset, shared.extents.iter().cloned())?;
     file.attr.size = file.attr.size.max(shared.range.end());
     if !file.attr.sealed {
-        file.attr.mtime = tx.now;
+        tx.set_mtime(&mut file, tx.now);
         file.attr.ctime = tx.now;
     }
     access::drop_privileges(tx, fs, &mut file, shared.drop_privileges);

@@ -7,6 +7,7 @@ use crate::entry::Effect;
 use crate::error::Fault;
 use crate::namespace::access::{self, WRITE};
 use crate::namespace::dir::{self, NewInode};
+use crate::record::Inode;
 use crate::tx::Tx;
 
 pub(super) fn apply(
@@ -22,12 +23,12 @@ pub(super) fn apply(
     let inherited = access::inherit(&dir, &m.cred, mode, kind);
     let ino = dir::next_ino(tx)?;
     let (uid, class, quota_dir) = (m.cred.uid, dir.class, dir.quota_dir);
-    insert(tx, m, NewInode { ino, kind, parent: dir.home(), uid, class, quota_dir, inherited }, linkable)
+    let inode = dir::born(tx, NewInode { ino, kind, parent: dir.home(), uid, class, quota_dir, inherited });
+    insert(tx, m, inode, linkable)
 }
 
-pub(super) fn insert(tx: &mut Tx<'_>, m: &Mutation, birth: NewInode, linkable: bool) -> Result<MetaReply, Fault> {
-    let (ino, kind) = (birth.ino, birth.kind);
-    let mut inode = dir::born(tx, birth);
+pub(super) fn insert(tx: &mut Tx<'_>, m: &Mutation, mut inode: Inode, linkable: bool) -> Result<MetaReply, Fault> {
+    let (ino, kind) = (inode.attr.ino, inode.attr.kind);
     inode.attr.nlink = 0;
     inode.linkable = linkable;
     dir::insert_inode(tx, m.fs, &mut inode)?;

@@ -1,8 +1,8 @@
-//! The invalidations that `apply` reports for cross-shard operations.
+//! Cross-shard operations as other sessions see them, and the invalidations that `apply` reports.
 
 use bytes::Bytes;
-use forebay_types::{Cred, FileKind, InodeId, ShardId};
-use forebay_wire::meta::{MutateOp, RenameHow};
+use forebay_types::{Cred, Errno, FileKind, InodeId, ShardId};
+use forebay_wire::meta::{MetaReply, MutateOp, ReadOp, RenameHow, SetAttr, SetTime};
 
 use super::world::{FS, World, entry, make};
 use crate::Applied;
@@ -51,6 +51,63 @@ fn rename_reports_changed_remote_directories() {
     let told: Vec<&Applied> = world.applied.iter().filter(last).collect();
     assert_eq!(told.len(), 1);
     assert!(told[0].operation.is_some() && told[0].author.is_some());
+}
+
+#[test]
+fn no_listing_shows_the_old_name_of_a_file_that_has_its_new_one() {
+    let mut world = World::new(4, 11);
+    let dirs = directories(&mut world);
+    let (a, b) = (dirs[0], dirs[1]);
+    for name in ["first", "moved", "last"] {
+        world.create(&ROOT, a, name, 0o644);
+    }
+    world.begin(a.shard(), rename((a, "moved"), (b, "moved")));
+    let mut page = |after| {
+        let op = ReadOp::ReadDir { dir: a, after, limit: 9, with_attrs: false };
+        let Ok(MetaReply::Entries { entries, end }) = world.read(&ROOT, a.shard(), &op) else { panic!("no listing") };
+        (Vec::from_iter(entries.into_iter().map(|entry| entry.name)), end)
+    };
+    assert_eq!(page(2), (vec![Bytes::from("first")], false));
+    assert_eq!(page(3), (vec![Bytes::from("last")], true));
+}
+
+#[test]
+fn a_file_is_replaced_only_while_it_is_unchanged_and_has_no_writer() {
+    let mut world = World::new(4, 14);
+    let dirs = directories(&mut world);
+    (world.trouble, world.crashes) = (10, 30);
+    let (parent, elsewhere) = (dirs[0], dirs[1]);
+    let (old, new) = (world.create(&ROOT, elsewhere, "key", 0o644), world.create(&ROOT, dirs[2], "new", 0o644));
+    world.ok(&ROOT, elsewhere.shard(), rename((elsewhere, "key"), (parent, "key")));
+    let replace = |world: &mut World, old, content, new| {
+        world.errno(&ROOT, parent.shard(), MutateOp::ReplaceUnchanged { parent, name: "key".into(), old, content, new })
+    };
+    let first = world.attr(old).content();
+    for (size, mtime) in [(Some(1), None), (Some(0), Some(SetTime::At(first.mtime)))] {
+        world.ok(
+            &ROOT,
+            old.shard(),
+            MutateOp::SetAttr { ino: old, set: SetAttr { size, mtime, ..SetAttr::default() } },
+        );
+        assert_eq!(replace(&mut world, old, first, Some(new)), Some(Errno::Stale));
+    }
+    let (content, writer) = (world.attr(old).content(), forebay_types::SessionId(1));
+    world.ok(
+        &ROOT,
+        old.shard(),
+        MutateOp::SetAttr { ino: old, set: SetAttr { mode: Some(0o600), ..SetAttr::default() } },
+    );
+    world.hosts[usize::from(old.shard().0)].opens.opened(FS, writer, old);
+    assert_eq!(replace(&mut world, old, content, Some(new)), Some(Errno::Busy));
+    world.hosts[usize::from(old.shard().0)].opens.end_session(writer);
+    assert_eq!(replace(&mut world, old, content, Some(new)), None);
+    assert_eq!(replace(&mut world, old, content, None), Some(Errno::Stale));
+    assert_eq!(world.attr(new).nlink, 2);
+    let content = world.attr(new).content();
+    assert_eq!(replace(&mut world, new, content, None), None);
+    (world.trouble, world.crashes) = (0, 0);
+    world.settle();
+    world.check_tree();
 }
 
 #[test]

@@ -7,7 +7,7 @@ use forebay_wire::meta::{LoggedOp, MetaReply, MutateOp, Named, NewNode, Overlap,
 use super::delegation::set_acl;
 use super::world::{FS, World, make};
 use crate::namespace::acl;
-use crate::{ChangeHistory, GivenGroups, Input};
+use crate::{ChangeHistory, GivenGroups, Input, MissedChanges};
 
 const SHARD: ShardId = ShardId(0);
 const ABSENT: SessionId = SessionId(20);
@@ -17,6 +17,7 @@ const OTHER: SessionId = SessionId(21);
 struct Outage {
     world: World,
     history: ChangeHistory,
+    missed: MissedChanges,
     file: InodeId,
     since_ms: i64,
 }
@@ -26,7 +27,13 @@ impl Outage {
         let mut world = World::new(1, 1);
         let file = world.create(&Cred::ROOT, InodeId::ROOT, "f", 0o644);
         world.now.secs += 10;
-        Self { since_ms: world.now.secs * 1000, world, history: ChangeHistory::new(0), file }
+        Self {
+            since_ms: world.now.secs * 1000,
+            world,
+            history: ChangeHistory::new(0),
+            missed: MissedChanges::default(),
+            file,
+        }
     }
 
     fn now_ms(&self) -> i64 {
@@ -35,11 +42,12 @@ impl Outage {
 
     fn run(&mut self, session: SessionId, op: MutateOp) -> MetaReply {
         let (mut mutation, now) = (self.world.mutation(session, &Cred::ROOT, op), (self.now_ms(), self.world.now));
-        self.history.check(&self.world.hosts[0].shard, &mut mutation, std::iter::empty(), now).unwrap();
+        self.history.check((&self.world.hosts[0].shard, &self.missed), &mut mutation, std::iter::empty(), now).unwrap();
         let input = Input::Mutate(Box::new(mutation.clone()));
         let groups = GivenGroups::before(&self.world.hosts[0].shard, &input);
         let reply = self.world.send(SHARD, &mutation);
         self.history.record(&self.world.hosts[0].shard, &input, groups, now.0);
+        self.missed.record(&input);
         reply
     }
 
@@ -193,6 +201,20 @@ fn after_a_restart_the_change_time_decides() {
         assert_eq!([0, 1].map(|offset| at.conflicts(at.write(&[offset], "a"))), [is_changed; 2]);
         assert_eq!(at.text(), if is_changed { "BB" } else { "aa" });
     }
+}
+
+#[test]
+fn the_changes_that_a_session_has_missed_outlast_the_history() {
+    let mut at = Outage::begin();
+    at.missed.begin((FS, at.file), ABSENT);
+    at.run(OTHER, at.write(&[2, 6], "BB"));
+    at.run(OTHER, at.set(SetAttr { mode: Some(0o600), ..SetAttr::default() }));
+    at.history = ChangeHistory::new(at.now_ms());
+    assert!(!at.conflicts(at.write(&[0, 4], "aa")));
+    assert!(at.conflicts(at.write(&[5], "cccc")));
+    assert_eq!(at.text(), "aaBBacBBc");
+    assert!(at.conflicts(at.set(SetAttr { mode: Some(0o666), ..SetAttr::default() })));
+    assert!(at.conflicts(unlink()));
 }
 
 #[test]

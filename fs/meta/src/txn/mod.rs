@@ -16,6 +16,7 @@ pub(crate) mod mkdir;
 pub(crate) mod moved;
 pub(crate) mod peer;
 pub(crate) mod rename;
+pub(crate) mod replace;
 pub(crate) mod rmdir;
 mod round;
 pub(crate) mod split;
@@ -52,6 +53,7 @@ pub(crate) enum Plan {
     LetGo(let_go::LetGo),
     Borrow(Box<borrow::Borrow>),
     Pin(Box<crate::data::pins::PinTxn>),
+    Replace(Box<replace::Replace>),
 }
 
 /// What a transaction does next.
@@ -200,6 +202,12 @@ pub(crate) fn is_done_locally(tx: &Tx<'_>, id: TxnId, step: u32) -> Result<bool,
     Ok(waiting(tx, id, step)?.is_some_and(|record| has_left(&record.plan)))
 }
 
+/// Whether a transaction that has locked a name here is a rename or a replacement. Only a rename locks another shard's.
+pub(crate) fn moves_name(tx: &Tx<'_>, id: TxnId) -> Result<bool, Fault> {
+    let own: Option<TxnRecord> = tx.get("transaction", &tx.keys.txn(id.number))?;
+    Ok(id.source != tx.me || own.is_some_and(|own| matches!(own.plan, Plan::Rename(_) | Plan::Replace(_))))
+}
+
 fn has_left(plan: &Plan) -> bool {
     match plan {
         Plan::Rename(plan) => plan.has_left(),
@@ -245,6 +253,7 @@ pub(crate) fn inodes(tx: &Tx<'_>, record: &TxnRecord) -> Result<Vec<InodeId>, Sh
         Plan::Spread(plan) => plan.inodes(),
         Plan::Link(plan) => vec![plan.ino],
         Plan::Rename(plan) => plan.inodes(),
+        Plan::Replace(plan) => plan.inodes(),
         Plan::Unlink(_) | Plan::Moved(_) | Plan::LetGo(_) | Plan::Borrow(_) | Plan::Pin(_) => Vec::new(),
     };
     let of_steps = record.round.asks.iter().flat_map(|(_, action)| match action {
@@ -266,6 +275,7 @@ fn directories(record: &TxnRecord) -> Vec<InodeId> {
         Plan::Mkdir(_)
         | Plan::Unlink(_)
         | Plan::Link(_)
+        | Plan::Replace(_)
         | Plan::Split(_)
         | Plan::Spread(_)
         | Plan::LetGo(_)
@@ -288,6 +298,7 @@ fn proceed(tx: &mut Tx<'_>, record: &mut TxnRecord, replies: &[MetaReply]) -> Re
         Plan::Rmdir(plan) => plan.answered(tx, fs, &replies),
         Plan::Unlink(plan) => plan.answered(tx, fs, reply),
         Plan::Link(plan) => plan.answered(tx, fs, reply),
+        Plan::Replace(plan) => plan.answered(tx, fs, reply),
         Plan::Rename(plan) => plan.answered(tx, fs, txn, &replies),
         Plan::Split(plan) => plan.answered(tx, fs, reply),
         Plan::Spread(plan) => plan.answered(tx, fs, reply),

@@ -92,6 +92,11 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
             layout => Ok(layout),
         },
         PeerAction::DropLink { ino, owner } => drop_link(tx, fs, txn, *ino, *owner),
+        PeerAction::DropUnchanged { ino, owner, content } => match dir::need_inode(tx, fs, *ino)?.attr.content() {
+            found if found != *content => Err(Errno::Stale.into()),
+            _ if tx.held => Err(Errno::Busy.into()),
+            _ => drop_link(tx, fs, txn, *ino, *owner),
+        },
         PeerAction::DropLinks { inodes } => {
             tx.prefetch_inodes(fs, inodes)?;
             for ino in inodes {
@@ -148,21 +153,23 @@ fn verdict(look: &Look, count: impl Fn(InodeId) -> bool, moves: bool) -> Result<
     look.refused.filter(|_| moves).map_or(Ok(()), |errno| Err(errno.into()))
 }
 
-/// Increments a file's link count. This may be the first link of an `O_TMPFILE` file.
+/// Increments a file's link count. This may be the first link of an `O_TMPFILE` file, or of a directory that a
+/// replay has left without a name, whose count includes that link already.
 pub(crate) fn add_link(tx: &mut Tx<'_>, fs: FsId, ino: InodeId, quota_dir: Option<InodeId>) -> Result<Attr, Fault> {
     let mut inode = dir::need_inode(tx, fs, ino)?;
-    if inode.is_dir() {
+    if inode.is_dir() && !inode.linkable {
         return Err(Errno::NotPermitted.into());
     }
     quota::need_same(quota_dir, &inode)?;
     match inode.attr.nlink {
+        _ if inode.is_dir() => {}
         0 if !inode.linkable => return Err(Errno::NoEntry.into()),
         0 => tx.delete(tx.keys.orphan(fs, ino)),
         limits::LINK_MAX.. => return Err(Errno::TooManyLinks.into()),
         _ => {}
     }
     inode.linkable = false;
-    inode.attr.nlink += 1;
+    inode.attr.nlink += u32::from(!inode.is_dir());
     inode.attr.ctime = tx.now;
     tx.put_inode(fs, &mut inode);
     Ok(inode.attr)

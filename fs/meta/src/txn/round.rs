@@ -30,6 +30,13 @@ impl Round {
         (first..).zip(asks.iter().cloned()).map(step)
     }
 
+    /// Whether the steps must wait until no other session caches the name that their transaction has locked
+    /// ([`HeldReply::Start`](crate::HeldReply::Start)).
+    pub fn needs_revocations(&self) -> bool {
+        use PeerAction::{AddLink, DropUnchanged, PlaceName};
+        self.first == 0 && matches!(self.asks[..], [(_, PlaceName(_) | AddLink { .. } | DropUnchanged { .. }), ..])
+    }
+
     /// Advances to the next round, with these actions.
     pub(crate) fn turn_to(&mut self, asks: Vec<ShardAction>) {
         self.first += self.asks.len() as u32;

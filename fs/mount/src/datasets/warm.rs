@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use forebay_client::ClientError;
+use forebay_client::{ClientError, WalkPage};
 use forebay_direct::Sizing;
 use forebay_fuse::abi::NodeId;
 use forebay_fuse::session::own_calls;
@@ -235,41 +235,39 @@ impl Walk {
     }
 
     async fn walk(&mut self, root: InodeId, path: &Path) -> Result<(), ClientError> {
-        let (files, mut dirs) = (self.warmer.files.clone(), Vec::new());
-        if !self.visit(path.to_owned(), files.inode(root).await?, &mut dirs).await {
+        let files = self.warmer.files.clone();
+        let top = files.inode(root).await?;
+        if top.attr.kind != FileKind::Directory {
+            self.visit(path.to_owned(), top).await;
             return Ok(());
         }
-        while let Some((dir, path)) = dirs.pop() {
-            let (mut after, mut is_complete) = (0, false);
-            while !is_complete {
-                let entries;
-                (entries, is_complete) = files.reader.names(dir, after).await?;
-                after = entries.last().map_or(after, |last| last.cookie);
-                for entry in entries.iter().filter(|entry| entry.name != "." && entry.name != "..") {
-                    let found = match files.lookup(dir, &entry.name).await {
-                        // A job that started early has an input that is still being staged.
-                        Err(ClientError::Posix(Errno::NoEntry)) => continue,
-                        found => found?,
-                    };
-                    if !self.visit(path.join(OsStr::from_bytes(&entry.name)), found, &mut dirs).await {
-                        return Ok(());
-                    }
+        let mut walk = files.reader.tree().walk(root, path.to_owned());
+        while self.wanted.strong_count() > 0
+            && let Some(WalkPage { dir, context: above, entries, .. }) = walk.next().await
+        {
+            for entry in entries? {
+                let found = match files.lookup(dir, &entry.name).await {
+                    // A job that started early has an input that is still being staged.
+                    Err(ClientError::Posix(Errno::NoEntry)) => continue,
+                    found => found?,
+                };
+                let path = above.join(OsStr::from_bytes(&entry.name));
+                if found.attr.kind == FileKind::Directory {
+                    walk.enter(found.attr.ino, path);
+                } else if !self.visit(path, found).await {
+                    return Ok(());
                 }
             }
         }
         Ok(())
     }
 
-    /// Queues a file or a directory. Returns whether the walk goes on.
-    async fn visit(&mut self, path: PathBuf, inode: Arc<Cached>, dirs: &mut Vec<(InodeId, PathBuf)>) -> bool {
-        match inode.attr.kind {
-            FileKind::Directory => dirs.push((inode.attr.ino, path)),
-            // Reading cold data would recall it.
-            FileKind::Regular if inode.attr.cold_bytes == 0 => {
-                self.batch_bytes += inode.attr.size;
-                self.batch.push((path, inode));
-            }
-            _ => {}
+    /// Queues a file. Returns whether the walk goes on.
+    async fn visit(&mut self, path: PathBuf, inode: Arc<Cached>) -> bool {
+        // Reading cold data would recall it.
+        if inode.attr.kind == FileKind::Regular && inode.attr.cold_bytes == 0 {
+            self.batch_bytes += inode.attr.size;
+            self.batch.push((path, inode));
         }
         let is_full = self.batch_bytes >= BATCH_BYTES || self.batch.len() >= BATCH_FILES;
         (!is_full || self.dispatch().await) && self.wanted.strong_count() > 0

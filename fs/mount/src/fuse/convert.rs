@@ -59,7 +59,7 @@ pub(crate) fn kernel_attr(attr: &Attr) -> abi::Attr {
         nlink: attr.nlink,
         uid: attr.uid,
         gid: attr.gid,
-        rdev: attr.rdev,
+        rdev: attr.device(),
         size: attr.size,
         blocks: attr.allocated_bytes.div_ceil(STAT_UNIT),
         block_bytes: BLOCK_BYTES,
@@ -153,7 +153,7 @@ impl OpenMode {
 }
 
 /// `FMODE_EXEC`: the file is opened for execution.
-const FMODE_EXEC: i32 = 0o40;
+pub(super) const FMODE_EXEC: i32 = 0o40;
 
 /// Rate limiter for the error log.
 static ERROR_LOG: ErrorLog = ErrorLog::new();

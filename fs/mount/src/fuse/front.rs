@@ -232,6 +232,11 @@ fn refuse(at: &Context) -> impl FnOnce(ClientError) -> Errno {
     move |error| convert::errno(at.opcode().name(), inode(at.node()), &error)
 }
 
+/// [`refuse`] for the check of a [program](super::programs).
+fn refuse_in_use(at: &Context) -> impl FnOnce(ClientError) -> Errno {
+    move |error| super::programs::text_busy(&error).unwrap_or_else(|| refuse(at)(error))
+}
+
 impl forebay_fuse::Filesystem for Front {
     fn progress(&self) -> u64 {
         self.ops.fs.cluster().answers()
@@ -298,6 +303,7 @@ impl forebay_fuse::Filesystem for Front {
         let change = pin!(self.ops.set(at.caller(), inode(node), convert::set_attr(&set), set.handle.is_some()));
         let changed = match set.size {
             Some(size) => {
+                self.ops.check_change(inode(node)).await.map_err(refuse_in_use(at))?;
                 let change = self.ops.change_once(at, inode(node), change);
                 self.ops.resize((inode(node), set.handle), size, at, change).await
             }
@@ -372,6 +378,7 @@ impl forebay_fuse::Filesystem for Front {
         self.ops.kernel.changing(&[from, to], self.ops.once(at, rename)).await.map_err(refuse(at))?;
         let exchanged = convert::rename_how(flags) == Some(RenameHow::Exchange);
         self.ops.kernel.moved(at, (from.0, &name), (to.0, &new_name), exchanged);
+        self.traffic.checkpoints.renamed((at.caller().pid, at.caller().uid));
         Ok(())
     }
 
@@ -388,11 +395,13 @@ impl forebay_fuse::Filesystem for Front {
         if self.ops.locks.is_visit(at) {
             return Ok(Opened { handle: VISIT, flags: opened::KEEP_CACHE, backing: 0 });
         }
-        if !self.is_open_already(at, handle_of(at.unique(), flags)) {
+        let (handle, mut _opening) = (handle_of(at.unique(), flags), None);
+        if !self.is_open_already(at, handle) {
             if OpenMode::of(flags).write {
                 self.ops.check_writer(at.caller().pid).await.map_err(refuse(at))?;
             }
             self.ops.open(at.caller(), inode(node), OpenMode::of(flags)).await.map_err(self.refuse_found(at))?;
+            _opening = self.ops.check_open(inode(node), handle).await.map_err(refuse_in_use(at))?;
         }
         Ok(self.opened(at, inode(node), flags, false))
     }
@@ -408,7 +417,8 @@ impl forebay_fuse::Filesystem for Front {
     ) -> Result<(Entry, Opened), Errno> {
         let (flags, mode) = (flags.cast_signed(), convert::new_mode(mode, umask));
         let create = pin!(self.ops.create(at.caller(), inode(node), &name, mode, flags));
-        let attr = self.ops.create_open_once(at, handle_of(at.unique(), flags), create).await.map_err(refuse(at))?;
+        let attr =
+            self.ops.create_open_once(at, handle_of(at.unique(), flags), create).await.map_err(refuse_in_use(at))?;
         Ok((self.entry(at, node, &name, &attr), self.opened(at, attr.ino, flags, attr.size == 0)))
     }
 
@@ -476,7 +486,7 @@ impl forebay_fuse::Filesystem for Front {
         if writes(handle) {
             let caller = (at.caller().pid, at.caller().uid);
             let is_opener = || self.ops.open_files.openers(inode(node)).contains(&(handle, Some(caller.0)));
-            self.traffic.checkpoints.closed(handle, caller, is_opener);
+            self.traffic.checkpoints.closed(&self.ops.fs, (inode(node), handle), caller, is_opener);
         }
         let unlock = pin!(self.ops.unlock_process((inode(node), handle), owner, at.caller().pid));
         // RELEASE arrives after `close` returns, so anything that other nodes must see by then is sent now.

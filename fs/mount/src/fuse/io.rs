@@ -167,7 +167,7 @@ impl Ops {
         if self.fs.writes_behind(ino) && !self.fs.is_merging(ino) && !may_be_stale {
             // Neither another node nor direct I/O has changed the file since the kernel read these pages.
             self.fs.check_mapped_stores(ino)?;
-            return self.fs.write_pages(ino, offset, data, let_go).await;
+            return self.fs.write_pages(ino, offset, (before, data), let_go).await;
         }
         self.fs.merge_pages(ino, offset, (before, data), let_go).await
     }

@@ -83,6 +83,13 @@ impl LockListener for Listener {
         })
     }
 
+    fn is_used(&self, ino: InodeId, run: bool) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Some(ops) = self.0.upgrade() else { return false };
+            ops.is_used(ino, run).await
+        })
+    }
+
     fn holders(&self, lost: Vec<LostLock>) -> BoxFuture<'_, Vec<Holders>> {
         Box::pin(async move {
             let Some(ops) = self.0.upgrade() else { return vec![Holders::default(); lost.len()] };
@@ -212,6 +219,18 @@ impl Ops {
         let opener = opener.or_else(|| frozen::opener(handle));
         let other_openers = others.into_iter().map(|it| it.1).collect();
         OpenFile { ino, users: opener.into_iter().chain(taker).collect(), other_openers }
+    }
+
+    /// Waits until the handles of a file whose last `close` has returned are gone.
+    pub(super) async fn until_released(&self, ino: InodeId) {
+        self.locks.closes.until_released(&self.kernel.pages, &[ino], false).await;
+    }
+
+    /// After a restart, counts the frozen files that have locks as possibly closed again.
+    pub(super) fn inherit_closes(&self) {
+        for (ino, handle) in self.fs.lock_handles().into_iter().filter(|(_, it)| frozen::opener(*it).is_some()) {
+            self.locks.closes.note_flush(ino, handle, None);
+        }
     }
 
     pub(super) async fn fence_inherited(&self) {

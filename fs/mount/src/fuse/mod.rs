@@ -33,6 +33,7 @@ mod mapped;
 mod names;
 mod negative_xattr_cache;
 mod privileges;
+mod programs;
 mod reads;
 mod recent_page_reads;
 mod resent;
@@ -81,6 +82,7 @@ struct Ops {
     write_errors: write_errors::WriteErrors,
     completed: resent::Completed,
     locks: locks::Locks,
+    programs: programs::Programs,
 }
 
 impl Ops {
@@ -105,6 +107,7 @@ impl Ops {
             write_errors: write_errors::WriteErrors::default(),
             completed: resent::Completed::default(),
             locks: locks::Locks::default(),
+            programs: programs::Programs::new(options.export),
         }
     }
 
@@ -116,16 +119,19 @@ impl Ops {
 
 /// The bit of a handle that is open for writing, but not for appending.
 const AT_OFFSETS: u64 = 1 << 62;
+/// The bit of a handle through which the kernel runs its file.
+const RUNS: u64 = 1 << 61;
 
 /// The handle that the request with this id opens with these flags. The lowest bit records whether it is writable.
 fn handle_of(request: u64, flags: i32) -> Handle {
     let is_writable = convert::OpenMode::of(flags).write;
     let at_offsets = if is_writable && flags & nix::libc::O_APPEND == 0 { AT_OFFSETS } else { 0 };
-    Handle(at_offsets | request << 1 | u64::from(is_writable))
+    let runs = if flags & convert::FMODE_EXEC != 0 { RUNS } else { 0 };
+    Handle(at_offsets | runs | request << 1 | u64::from(is_writable))
 }
 
 /// Whether the handle was opened for appending. Also true for every writable handle that 0.4.0 has opened.
-fn appends(handle: Handle) -> bool {
+pub(crate) fn appends(handle: Handle) -> bool {
     writes(handle) && handle.0 & AT_OFFSETS == 0
 }
 

@@ -70,6 +70,9 @@ impl Ops {
             let opened = match self.fs.create_open(&self.cred(caller), parent, name, mode, exclusive).await {
                 Ok(entry) if entry.created => return Ok(entry.attr),
                 Ok(NewEntry { attr, .. }) => {
+                    if OpenMode::of(flags).write {
+                        self.check_change(attr.ino).await?;
+                    }
                     self.open(caller, attr.ino, OpenMode::of(flags)).await.map(|changed| changed.unwrap_or(attr))
                 }
                 Err(error) => Err(error),

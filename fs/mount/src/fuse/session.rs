@@ -239,6 +239,7 @@ impl FuseSession {
         }
         ops.completed.restore(saved.completed);
         ops.mapped.restore(saved.mapped);
+        ops.inherit_closes();
         let fencing = ops.clone();
         tokio::spawn(async move { fencing.fence_inherited().await });
         ops.write_errors.restore(saved.write_errors);

@@ -55,6 +55,7 @@ impl Service {
     async fn finish(&self, asked: &Detach) -> Result<(), ClientError> {
         // Other jobs go on writing here, and must still get their own errors.
         self.fs.sync_within_limits().await?;
+        Box::pin(self.paths.traffic.checkpoints.settle(&self.fs)).await;
         self.paths.traffic.jobs.until_losses_are_assigned().await;
         let attempts = self.attempts(asked).await?;
         // The counters cover every attempt since the job was attached, so they are stored once.

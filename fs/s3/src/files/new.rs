@@ -16,7 +16,7 @@ use crate::bucket::Bucket;
 use crate::checksum::Hasher;
 use crate::error::{Result, unless};
 use crate::key::{HIDDEN, Key};
-use crate::object::conditions::WriteCondition;
+use crate::object::conditions::{WriteCondition, replace_unchanged};
 use crate::record::{Object, Record};
 
 pub struct NewFile {
@@ -157,7 +157,7 @@ impl NewFile {
         if old.is_some_and(|old| old.kind != FileKind::Regular) {
             return Err(Errno::IsDirectory.into());
         }
-        condition.check_in(&self.bucket, dir, key).await?;
+        let unchanged = condition.check_in(&self.bucket, dir, key).await?;
         // A creation takes no lock, so only a link can tell whether the name is still free.
         let Some(old) = old else {
             return if self.link(dir, key.name).await? { Ok(()) } else { Err(Errno::NoEntry.into()) };
@@ -168,11 +168,15 @@ impl NewFile {
             fs.unlink(cred, dir, transit.as_bytes()).await?;
             fs.link(cred, self.ino, dir, transit.as_bytes()).await?;
         }
-        let renamed = fs.rename(cred, (dir, transit.as_bytes()), (dir, key.name.as_bytes()), RenameHow::Replace).await;
-        if renamed.is_err() {
-            // The first error is the one to report.
+        let (from, to) = ((dir, transit.as_bytes()), (dir, key.name.as_bytes()));
+        let replaced = match &unchanged {
+            Some(old) => replace_unchanged(&self.bucket, dir, key.name, old, Some(self.ino)).await,
+            None => fs.rename(cred, from, to, RenameHow::Replace).await.map_err(Into::into),
+        };
+        if replaced.is_err() || unchanged.is_some() {
+            // The next request for the key removes it otherwise.
             let _ = fs.unlink(cred, dir, transit.as_bytes()).await;
         }
-        Ok(renamed?)
+        replaced
     }
 }

@@ -1,13 +1,21 @@
 //! `If-Match` and the other conditions of requests.
 
-use forebay_types::InodeId;
+use std::time::Duration;
+
+use forebay_types::{Attr, Errno, InodeId};
+use forebay_wire::level::Level;
+use hyper::StatusCode;
 use s3s::dto::{ETagCondition, Timestamp};
 
 use crate::bucket::Bucket;
-use crate::error::{Error, Result, refusal};
+use crate::error::{Error, Result, custom, refusal};
 use crate::files::source::no_such_key;
 use crate::key::Key;
 use crate::record::Object;
+
+/// How often a file that is open for writing is tried, and the pause in between.
+const WRITER_ATTEMPTS: usize = 20;
+const WRITER_PAUSE: Duration = Duration::from_millis(100);
 
 pub fn matches(condition: &ETagCondition, object: &Object) -> bool {
     // `s3s` takes a list for one ETag, and removes only its outer quotes.
@@ -17,6 +25,32 @@ pub fn matches(condition: &ETagCondition, object: &Object) -> bool {
 
 pub fn failed() -> Error {
     refusal!(PreconditionFailed, "a condition of the request does not hold for the object")
+}
+
+/// The attributes that must stay as they are for `condition` to hold for an object, if the shards can see to that.
+pub fn guarded(bucket: &Bucket, condition: Option<&ETagCondition>, object: Option<&Object>) -> Option<Attr> {
+    let needs_content = condition.is_some_and(|condition| condition.as_etag().is_some());
+    object.filter(|_| needs_content && bucket.fs.cluster().level() >= Level::FIVE).map(|object| object.attr)
+}
+
+/// Removes a file's name, or gives it to `new`, unless a mount has changed the file or is writing it.
+pub async fn replace_unchanged(
+    bucket: &Bucket,
+    dir: InodeId,
+    name: &str,
+    old: &Attr,
+    new: Option<InodeId>,
+) -> Result<()> {
+    for _ in 0..WRITER_ATTEMPTS {
+        match bucket.fs.replace_unchanged(&bucket.cred, (dir, name.as_bytes()), old, new).await.map_err(Error::from) {
+            // A kernel reports a close only after it has returned, and nothing tells the gateway of it.
+            Err(error) if error.is(Errno::Busy) => tokio::time::sleep(WRITER_PAUSE).await,
+            Err(error) if error.is(Errno::Stale) => return Err(failed()),
+            replaced => return replaced,
+        }
+    }
+    let message = "a program has the object's file open for writing: try again once it has closed it";
+    Err(custom("ConditionalRequestConflict", StatusCode::CONFLICT, message).into())
 }
 
 /// The conditions of a read, or of the source of a copy.
@@ -70,8 +104,11 @@ impl WriteCondition {
         if self.is_empty() { Ok(()) } else { self.verdict(bucket.object(key).await?) }
     }
 
-    /// Checks the key's name in `dir`. The result holds while the caller has the lock of that name.
-    pub async fn check_in(&self, bucket: &Bucket, dir: InodeId, key: Key<'_>) -> Result<()> {
-        if self.is_empty() { Ok(()) } else { self.verdict(bucket.object_in(dir, key).await?) }
+    /// Checks the key's name in `dir`. Among gateways, the result holds while the caller has the lock of that name.
+    /// Returns the [`guarded`] attributes.
+    pub async fn check_in(&self, bucket: &Bucket, dir: InodeId, key: Key<'_>) -> Result<Option<Attr>> {
+        let present = if self.is_empty() { None } else { bucket.object_in(dir, key).await? };
+        let unchanged = guarded(bucket, self.if_match.as_ref(), present.as_ref());
+        self.verdict(present).map(|()| unchanged)
     }
 }

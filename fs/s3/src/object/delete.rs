@@ -5,7 +5,7 @@ use futures::StreamExt;
 use s3s::S3Error;
 use s3s::dto::{self, ETagCondition};
 
-use super::conditions::{failed, matches};
+use super::conditions::{failed, guarded, matches, replace_unchanged};
 use crate::bucket::Bucket;
 use crate::error::{Result, refusal, unless};
 use crate::files::lock::Lock;
@@ -25,14 +25,18 @@ pub async fn delete(bucket: &Bucket, key: &str, if_match: Option<ETagCondition>)
     let Some(lock) = unless(Lock::take(fs, dir, key.name, LockMode::Exclusive).await, &[Errno::NoEntry])? else {
         return Ok(());
     };
-    if let Some(condition) = if_match
-        && bucket.object_in(dir, key).await?.is_some_and(|object| !matches(&condition, &object))
-    {
+    let present = if if_match.is_some() { bucket.object_in(dir, key).await? } else { None };
+    if if_match.as_ref().zip(present.as_ref()).is_some_and(|(condition, object)| !matches(condition, object)) {
         return Err(failed());
     }
     match (bucket.lookup(dir, key.name).await?, key.is_directory) {
         (Some(found), false) if found.kind == FileKind::Regular => {
-            unless(fs.unlink(cred, dir, key.name.as_bytes()).await, &[Errno::NoEntry])?;
+            match guarded(bucket, if_match.as_ref(), present.as_ref()) {
+                Some(old) => unless(replace_unchanged(bucket, dir, key.name, &old, None).await, &[Errno::NoEntry])?,
+                // A mount has created it since the check.
+                None if if_match.is_some() && present.is_none() => None,
+                None => unless(fs.unlink(cred, dir, key.name.as_bytes()).await, &[Errno::NoEntry])?,
+            };
             let transit = transit_name(key.name);
             if bucket.lookup(dir, &transit).await?.is_some() {
                 unless(fs.unlink(cred, dir, transit.as_bytes()).await, &[Errno::NoEntry, Errno::NotPermitted])?;

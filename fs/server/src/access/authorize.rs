@@ -381,7 +381,11 @@ impl<'a> Principal<'a> {
             | R::Owners { .. }
             | R::FrozenInodes { .. }
             | R::FrozenLookup { .. } => (false, false),
-            R::Close { .. } | R::CloseAll { .. } | R::OpenNext { .. } | R::Fsck(FsckRead::FreesSpace) => (false, true),
+            R::Close { .. }
+            | R::CloseAll { .. }
+            | R::CheckUse { .. }
+            | R::OpenNext { .. }
+            | R::Fsck(FsckRead::FreesSpace) => (false, true),
             R::Dedup(read) => (matches!(read, DedupRead::Find(_)), false),
             R::Open { write, .. } => (*write, true),
             R::Register { exclusive, .. } => (!exclusive.is_empty(), true),
@@ -453,6 +457,7 @@ impl<'a> Principal<'a> {
             | M::Rmdir { .. }
             | M::Rename { .. }
             | M::Link { .. }
+            | M::ReplaceUnchanged { .. }
             | M::SetAttr { .. }
             | M::Fallocate { .. }
             | M::Reserve { .. }

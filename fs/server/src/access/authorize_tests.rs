@@ -118,7 +118,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
             "Lookup GetAttr GetAttrs Permissions ReadDir ReadPart Layout ReadLink GetXattr ListXattr Extents Class",
         ),
         ("read", "Statfs Quotas OwnerUsage QuotaDir Owners FrozenInodes FrozenLookup Close CloseAll OpenNext Fsck"),
-        ("read", "Open ReadSorted Dedup Charge ListSubtrees"),
+        ("read", "Open ReadSorted Dedup Charge ListSubtrees CheckUse"),
         ("mutate", "EndSession AccessedAll"),
         ("tier", "Start ReadColdOf"),
         ("task", "Recall"),
@@ -134,7 +134,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
             "Create Mkdir CreateTree Tmpfile Unlink Rmdir Rename Link SetAttr SetXattr RemoveXattr Fallocate Reserve",
         ),
         ("mutate", "CopyRange Accessed ReserveInodes AllocateStripes AllocateTaggedStripes GiveUpStripes"),
-        ("mutate", "Commit CommitAll Rewritable Share Dedup"),
+        ("mutate", "Commit CommitAll Rewritable Share Dedup ReplaceUnchanged"),
     ];
     check(&writes, CredentialRole::Node, &[rule(false)]);
     let mut of_gateway = allowed(CredentialRole::Node, &[rule(false)]);

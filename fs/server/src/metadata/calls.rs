@@ -15,7 +15,7 @@ use forebay_meta::{
 use forebay_types::{Cred, Errno, FsId, InodeId, SessionId};
 use forebay_wire::meta::{
     LeaseReclaim, LocksHeld, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, Mutation, OpenInode,
-    PeerStep, ReadOp,
+    PeerAction, PeerStep, ReadOp,
 };
 
 use super::late_receipts::SearchDelay;
@@ -237,12 +237,16 @@ impl Metadata {
             Ok(below) => below,
             Err(error) => return MetaReply::Error(error).into(),
         };
-        match served
-            .leases
-            .with(|leader_state| can_propose(&read_lock(&served.shard), &leader_state.leader_leases.table, &mutation))
-        {
-            Ok(true) => {}
-            Ok(false) => return MetaReply::Error(Errno::Stale.into()).into(),
+        let refusal = served.leases.with(|leader_state| {
+            let (shard, table) = (read_lock(&served.shard), &leader_state.leader_leases.table);
+            match can_propose(&shard, table, &mutation)? {
+                true => table.refusal(&shard, &mutation, (self.clock.nanos(), self.clock.wall())),
+                false => Ok(Some(Errno::Stale)),
+            }
+        });
+        match refusal {
+            Ok(None) => {}
+            Ok(Some(errno)) => return MetaReply::Error(errno.into()).into(),
             Err(error) => return unreadable(served, &error).into(),
         }
         if let MutateOp::Replay(replay) = &mut mutation.op {
@@ -272,8 +276,13 @@ impl Metadata {
 
     async fn peer(&self, served: &Arc<ReplicaHandle>, step: PeerStep) -> MetaReply {
         let told = HeldReply::Step(step.txn, step.step);
-        let directory = directory_of(&step.action).filter(|ino| ino.shard() == served.id);
-        let claims = self.claim(served, step.fs, Claimant::Shard, directory.into_iter().collect()).await;
+        let (by, named) = match step.action {
+            // It compares the file's content, so every session must have flushed.
+            PeerAction::DropUnchanged { ino, .. } => (Claimant::Session(HOST_SESSION, 0), Some(ino)),
+            _ => (Claimant::Shard, directory_of(&step.action)),
+        };
+        let claims =
+            self.claim(served, step.fs, by, Vec::from_iter(named.filter(|ino| ino.shard() == served.id))).await;
         let claims = match claims {
             Ok(claims) => claims,
             Err(error) => return MetaReply::Error(error),

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use forebay_client::Cluster;
-use forebay_meta::{Progress, Round, TxnDriver};
+use forebay_meta::{HeldReply, Progress, Round, TxnDriver};
 use forebay_net::call_meta;
-use forebay_types::Epoch;
+use forebay_types::{Backoff, Epoch, limits};
 use forebay_wire::meta::{MetaError, MetaReply, MetaRequest, TxnId};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -20,9 +20,7 @@ use crate::host::gate;
 
 /// Timeout of one RPC.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Initial and maximum backoff between retries.
-const PAUSE_FIRST: Duration = Duration::from_millis(5);
-const PAUSE_LONGEST: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::from_millis(5, 100);
 
 /// Sends transaction steps and passes their results to the driver. The shards persist the steps themselves.
 #[derive(Clone)]
@@ -88,6 +86,11 @@ async fn run(
         queue.upgrade()?;
         tokio::time::sleep(gate::POLL_INTERVAL).await;
     }
+    if txn_driver.needs_revocations() {
+        // A deposed leader knows of no lease, but those that it has granted have ended by then.
+        let revoked = until_revoked(queue, clock, from, txn_driver.name().0);
+        tokio::time::timeout(Duration::from_millis(limits::LEASE_MS), revoked).await.unwrap_or(Some(()))?;
+    }
     loop {
         let ask = |(number, shard, call)| async move {
             let request = MetaRequest { shard, epoch: Epoch(0), number: 0, call };
@@ -106,13 +109,29 @@ async fn run(
     }
 }
 
+/// Waits until no other session caches the name that a transaction has locked. Returns `None` if this host is stopping.
+async fn until_revoked(queue: &mpsc::WeakSender<Work>, clock: &Clock, from: &ReplicaHandle, txn: TxnId) -> Option<()> {
+    loop {
+        let now = clock.nanos();
+        let revoked = from.leases.with_or_wait(now, |state| {
+            let (leases, term) = (&mut state.leader_leases, from.lead.get().ready?);
+            leases.table.admit_internal(now).ok()?;
+            leases.can_reply(HeldReply::Start(txn), term, now).ok()?.then_some(())
+        });
+        let Err(wakeup) = revoked else { return Some(()) };
+        // Nothing signals that the host is stopping.
+        let _ = tokio::time::timeout(gate::POLL_INTERVAL, wakeup.wait(clock)).await;
+        queue.upgrade()?;
+    }
+}
+
 /// Sends a request to the shard's leader, and retries with backoff while `wanted` returns true.
 pub(crate) async fn call_until_answered(
     client: &Cluster,
     mut request: MetaRequest,
     wanted: impl Fn() -> bool,
 ) -> Option<MetaReply> {
-    let (to, mut pause) = (request.shard, PAUSE_FIRST);
+    let (to, mut backoff) = (request.shard, BACKOFF);
     while wanted() {
         let map = client.map().await.ok()?;
         let host = client.leader(&map, to)?;
@@ -129,8 +148,7 @@ pub(crate) async fn call_until_answered(
             }
         }
         // Poll, because there is no notification of a new leader or of a conflict that has ended.
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_LONGEST);
+        tokio::time::sleep(backoff.failed()).await;
     }
     None
 }

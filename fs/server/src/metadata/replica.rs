@@ -233,9 +233,11 @@ impl Replica {
         {
             let (now_ms, in_flight) = (millis(clock.nanos()), self.proposed.iter().map(|ours| &ours.entry.input));
             let history = self.history.get_or_insert_with(|| ChangeHistory::new(now_ms));
-            if let Err(error) =
-                history.check(&read_lock(&self.served.shard), mutation, in_flight, (now_ms, clock.wall()))
-            {
+            let checked = self.served.leases.with(|it| {
+                let known = (&*read_lock(&self.served.shard), &it.leader_leases.table.missed);
+                history.check(known, mutation, in_flight, (now_ms, clock.wall()))
+            });
+            if let Err(error) = checked {
                 return answer(waiter, MetaReply::Error(error.into()));
             }
         }
@@ -249,7 +251,7 @@ impl Replica {
                 Entry {
                     split_above: entry.split_above.map(|names| names / CONTENDED_SPLIT_DIVISOR),
                     quiet_accesses,
-                    keeps_new_files: entry.keeps_new_files && level >= Level::FIVE,
+                    is_level_five: level >= Level::FIVE,
                     ..entry
                 }
             }

@@ -26,7 +26,8 @@ async fn write_back(fs: &Filesystem, ino: InodeId, content: &Bytes, requests: im
     let write = |n: usize| {
         let part = content.slice(n * REQUEST..(n + 1) * REQUEST);
         async move {
-            fs.write_pages(ino, (n * REQUEST) as u64, part, std::future::pending()).await.unwrap();
+            let pages = (vec![0; REQUEST].into(), part);
+            fs.write_pages(ino, (n * REQUEST) as u64, pages, std::future::pending()).await.unwrap();
             fs.dirty_bytes()
         }
     };

@@ -189,3 +189,27 @@ async fn an_object_that_appears_during_the_upload_is_not_replaced() {
     assert_eq!(export.mock.data(KEY), b"another's");
     export.until_no_upload_is_left().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_eviction_that_outlives_its_filesystem_deletes_its_object() {
+    let Export { mock, fs, task, spec, bed: _bed, .. } = Export::of_parts(1).await;
+    let TaskSpec::Export { root, tier, .. } = spec else { unreachable!() };
+    let file = directories::make(&fs, root, "evicted", vec![7; 100_000].into()).await;
+    let ((arrived, key), (resume, resumed)) = (tokio::sync::oneshot::channel(), std::sync::mpsc::channel());
+    let mut arrived = Some(arrived);
+    mock.quirk(move |request, bucket| {
+        if let Some(arrived) = arrived.take_if(|_| request.body.len() >= 100_000) {
+            arrived.send(request.key().to_owned()).unwrap();
+            resumed.recv().unwrap()
+        }
+        bucket.answer(&request)
+    });
+    let (cluster, id) = (fs.cluster().clone(), fs.id());
+    cluster.start_task(task, TaskSpec::Evict { fs: id, root: file, range: None, tier }).await.unwrap();
+    let key = key.await.unwrap();
+    fs.abandon().await;
+    let delete = AdminRequest::DeleteFs { fs: id, finish: false };
+    until("the deletion has begun", LONG, async || cluster.administer(delete.clone()).await.is_ok()).await;
+    resume.send(()).unwrap();
+    until("the object is gone", LONG, async || !mock.state().bucket.objects.contains_key(&key)).await;
+}

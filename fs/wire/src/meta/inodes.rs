@@ -45,6 +45,7 @@ impl ReadOp {
             | Self::GetAttrs { .. }
             | Self::FrozenInodes { .. }
             | Self::CloseAll { .. }
+            | Self::CheckUse { .. }
             // A directory's position in the tree is not confidential.
             | Self::Above { .. }
             | Self::Snapshot(_)
@@ -63,6 +64,7 @@ impl MutateOp {
             | Self::Mkdir { parent, .. }
             | Self::CreateTree { parent, .. }
             | Self::Unlink { parent, .. }
+            | Self::ReplaceUnchanged { parent, .. }
             | Self::Rmdir { parent, .. }
             | Self::Tmpfile { parent, .. } => vec![*parent],
             Self::Rename { parent: first, new_parent: second, .. }
@@ -108,7 +110,9 @@ impl MutateOp {
     /// The entry that the mutation removes or replaces, if it is of such a kind.
     pub fn victim(&self) -> Option<(InodeId, &[u8])> {
         match self {
-            Self::Unlink { parent, name } | Self::Rmdir { parent, name, .. } => Some((*parent, name)),
+            Self::Unlink { parent, name }
+            | Self::Rmdir { parent, name, .. }
+            | Self::ReplaceUnchanged { parent, name, .. } => Some((*parent, name)),
             Self::Rename { new_parent, new_name, .. } => Some((*new_parent, new_name)),
             _ => None,
         }

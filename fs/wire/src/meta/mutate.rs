@@ -1,7 +1,9 @@
 //! Operations that change a shard's state.
 
 use bytes::Bytes;
-use forebay_types::{ByteRange, Cred, Extent, InodeId, LifetimeClass, NewMode, SessionId, StripeId, Timestamp, limits};
+use forebay_types::{
+    ByteRange, ContentVersion, Cred, Extent, InodeId, LifetimeClass, NewMode, SessionId, StripeId, Timestamp, limits,
+};
 use serde::{Deserialize, Serialize};
 
 #[cfg(doc)]
@@ -297,6 +299,19 @@ pub enum MutateOp {
         file: FileExchange,
         /// Receipts for every new stripe.
         receipts: Vec<Receipt>,
+    },
+    /// Remove the entry of a regular file, or make it a link of another file. Fails with `Errno::Stale` if the entry or
+    /// its file has changed, and with `Errno::Busy` while another session has that file open for writing.
+    ReplaceUnchanged {
+        /// The directory.
+        parent: InodeId,
+        name: Bytes,
+        /// The file that the entry must refer to.
+        old: InodeId,
+        /// The content that it must have.
+        content: ContentVersion,
+        /// The file that gets the name, if any.
+        new: Option<InodeId>,
     },
 }
 

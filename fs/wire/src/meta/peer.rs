@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use forebay_types::{
-    Acl, Cred, Errno, FileKind, FsId, Geometry, InodeId, LifetimeClass, SessionId, ShardId, StripeId, Timestamp,
+    Acl, ContentVersion, Cred, Errno, FileKind, FsId, Geometry, InodeId, LifetimeClass, SessionId, ShardId, StripeId,
+    Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -259,5 +260,12 @@ pub enum PeerAction {
         loans: Vec<Loan>,
         /// Stripes that the source has borrowed already, and that are only checked.
         borrowed: Vec<super::dedup::StripeShape>,
+    },
+    /// [`Self::DropLink`] under the conditions of [`MutateOp::ReplaceUnchanged`](super::MutateOp::ReplaceUnchanged).
+    DropUnchanged {
+        ino: InodeId,
+        /// If set, fail with `NotPermitted` unless this user owns the file.
+        owner: Option<u32>,
+        content: ContentVersion,
     },
 }

@@ -273,6 +273,13 @@ pub enum ReadOp {
         /// The directories to start from.
         dirs: Vec<InodeId>,
     },
+    /// Check that no other node's use of a file excludes the caller's. The leader [asks](crate::lease::users_of) the
+    /// sessions that have it open. Returns [`MetaReply::Done`] or `Errno::Busy`.
+    CheckUse {
+        ino: InodeId,
+        /// Whether the caller is about to run the file, and not to write it.
+        runs: bool,
+    },
 }
 
 /// The most entries, with `.` and `..`, that a walk of subtrees returns.

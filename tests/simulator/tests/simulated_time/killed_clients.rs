@@ -14,10 +14,11 @@ use forebay_testbed::files::pattern;
 use forebay_testbed::{FILESYSTEM, Plan, TIMEOUT, Testbed, until};
 use forebay_types::{Cred, DriveId, FileLock, InodeId, LockKind, LockMode};
 use forebay_wire::cluster::AdminRequest;
-use forebay_wire::meta::{RenameHow, SetAttr};
+use forebay_wire::meta::{NewNode, RenameHow, SetAttr};
 use tokio::time::{Instant, sleep};
 
 const ROOT: &Cred = &Cred::ROOT;
+const USER: &Cred = &Cred { uid: 7, gid: 7, groups: Vec::new() };
 const ONE_SHARD: Plan = Plan { shards: 1, ..Plan::THREE };
 
 fn connector(world: &Testbed) -> impl FnOnce() -> Cluster + Send + use<> {
@@ -354,11 +355,28 @@ async fn texts_in(fs: &Filesystem, dir: InodeId) -> Vec<String> {
     files_in(fs, dir).await.into_iter().map(text).collect()
 }
 
+/// Makes a directory with a file, and a symlink beside it.
+async fn make_tree(fs: &Filesystem, dir: InodeId, name: &str) {
+    let tree = fs.mkdir(USER, dir, name.as_bytes(), 0o755).await.unwrap().ino;
+    redirect(fs, USER, (tree, "leaf", 0o644), ">", name).await;
+    let link = NewNode::Symlink(Vec::from(name).into());
+    fs.create(USER, dir, format!("{name}-link").as_bytes(), link, 0o777, true).await.unwrap();
+}
+
+/// Checks and removes what [`make_tree`] has made, under these names.
+async fn take_tree(fs: &Filesystem, dir: InodeId, name: &str, [tree, link]: [&str; 2]) {
+    let find = async |name: &str| fs.lookup(ROOT, dir, name.as_bytes()).await.unwrap().ino;
+    assert_eq!(fs.readlink(ROOT, find(link).await).await.unwrap(), name);
+    assert_eq!(read(fs, find(tree).await, "leaf").await, name);
+    fs.unlink(ROOT, find(tree).await, b"leaf").await.unwrap();
+    fs.rmdir(ROOT, dir, tree.as_bytes()).await.unwrap();
+    fs.unlink(ROOT, dir, link.as_bytes()).await.unwrap();
+}
+
 #[test]
 fn new_files_keep_their_data_if_another_node_takes_their_names_or_directories() {
-    const USER: &Cred = &Cred { uid: 7, gid: 7, groups: Vec::new() };
     crate::simulate(async || {
-        let world = Testbed::start(Plan { shards: 4, split_above: 32, ..Plan::THREE }).await;
+        let mut world = Testbed::start(Plan { shards: 4, split_above: 32, ..Plan::THREE }).await;
         let other = world.mount("other").await;
         let (shared, removed) = (directory(&other, b"shared").await, directory(&other, b"removed").await);
         let split = directory(&other, b"split").await;
@@ -373,15 +391,26 @@ fn new_files_keep_their_data_if_another_node_takes_their_names_or_directories() 
             }
             fs.rename(USER, (shared, b"tmp"), (shared, b"result"), RenameHow::Replace).await.unwrap();
             fs.unlink(USER, shared, b"scratch").await.unwrap();
-            redirect(fs, USER, (removed, "only", 0o644), ">", "copy").await;
+            redirect(fs, USER, (shared, "moved", 0o644), ">", "a").await;
+            fs.rename(USER, (shared, b"moved"), (shared, b"taken"), RenameHow::Replace).await.unwrap();
+            redirect(fs, USER, (removed, "draft", 0o644), ">", "copy").await;
+            fs.rename(USER, (removed, b"draft"), (removed, b"only"), RenameHow::Replace).await.unwrap();
+            make_tree(fs, removed, "tree").await;
+            fs.mkdir(USER, removed, b"brief", 0o755).await.unwrap();
+            fs.rmdir(USER, removed, b"brief").await.unwrap();
             for n in 0..8 {
                 redirect(fs, USER, (split, &format!("a{n}"), 0o644), ">", "a").await;
+                make_tree(fs, split, &format!("tree{n}")).await;
             }
             // This one is still dirty at the kill.
             redirect(fs, USER, (shared, "wide", 0o644), ">>", &"a".repeat(4000)).await;
         });
         let client = client.kill_after(1, Duration::ZERO).await;
-        for name in ["log", "denied", "plain", "tmp", "scratch", "wide"] {
+        // Only a leader that has not known the client's delegation splits the directory.
+        let (host, _) = leader(&other, split.shard()).await;
+        world.kill(host);
+        world.restart(host).await;
+        for name in ["log", "denied", "plain", "tmp", "scratch", "taken", "wide"] {
             redirect(&other, ROOT, (shared, name, if name == "denied" { 0o644 } else { 0o666 }), ">>", "b").await;
         }
         other.rmdir(ROOT, other.root(), b"removed").await.unwrap();
@@ -391,17 +420,25 @@ fn new_files_keep_their_data_if_another_node_takes_their_names_or_directories() 
         until("the directory is split", TIMEOUT, async || other.is_spread(split).await.unwrap()).await;
 
         let losses = client.recover(&world).await;
-        let wide = format!("wide b{}", "a".repeat(4000));
-        let kept = ["denied b", "denied.conflict- a", "log ba", "plain b", "plain.conflict- a", "result a"];
-        assert_eq!(texts_in(&other, shared).await, [&kept[..], &["scratch b", "tmp b", wide.as_str()]].concat());
-        assert_eq!(texts_in(&other, split).await, [vec!["a a"; 8], vec!["b b"; 40]].concat());
-        let found = other.lookup(ROOT, other.root(), b"lost+found").await.unwrap().ino;
-        assert_eq!(texts_in(&other, found).await, ["only.conflict- copy"]);
-        assert_eq!(losses.len(), 3, "{losses:?}");
+        assert_eq!(losses.len(), 6, "{losses:?}");
         for loss in losses {
             let (dir, name) = loss.entry.unwrap();
             assert_eq!(Some(other.lookup(ROOT, dir, &name).await.unwrap().ino), loss.ino);
         }
+        assert_eq!(other.checker().run(false, |_| {}).await.unwrap().findings, []);
+        for name in (0..8).map(|n| format!("tree{n}")) {
+            take_tree(&other, split, &name, [&name, &format!("{name}-link")]).await;
+        }
+        let wide = format!("wide b{}", "a".repeat(4000));
+        let kept = ["denied b", "denied.conflict- a", "log ba", "plain b", "plain.conflict- a", "result a"];
+        let rest = ["scratch b", "taken b", "taken.conflict- a", "tmp b", wide.as_str()];
+        assert_eq!(texts_in(&other, shared).await, [&kept[..], &rest].concat());
+        assert_eq!(texts_in(&other, split).await, [vec!["a a"; 8], vec!["b b"; 40]].concat());
+        let found = other.lookup(ROOT, other.root(), b"lost+found").await.unwrap().ino;
+        let listed = names(&other, found).await;
+        let aside = |prefix| listed.iter().find(|name| name.starts_with(prefix)).unwrap().as_str();
+        take_tree(&other, found, "tree", ["tree.conflict-", "tree-link.conflict-"].map(aside)).await;
+        assert_eq!(texts_in(&other, found).await, ["only.conflict- copy"]);
     });
 }
 

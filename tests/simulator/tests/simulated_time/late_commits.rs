@@ -18,22 +18,26 @@ const FILES: u32 = 16;
 const FIVE: Plan = Plan { hosts: 5, shards: 1, geometry: Geometry { data: 3, parity: 2 }, ..Plan::THREE };
 
 /// A node that is paused between these calls, because nothing runs its runtime.
-struct PausedNode {
+pub struct PausedNode {
     runtime: Runtime,
-    fs: Filesystem,
+    pub fs: Filesystem,
 }
 
 impl PausedNode {
-    fn mount(world: &Testbed) -> Self {
+    pub fn mount(world: &Testbed) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let fs = block_in_place(|| runtime.block_on(world.mount_delegating("writer")));
         Self { runtime, fs }
     }
 
+    pub fn run<T>(&self, work: impl Future<Output = T>) -> T {
+        block_in_place(|| self.runtime.block_on(work))
+    }
+
     /// Writes files, and leaves their commits in the operation log.
     fn write(&self) {
         let fs = &self.fs;
-        let write = async {
+        self.run(async {
             for number in 0..FILES {
                 let name = format!("f{number}");
                 let made = fs.create(&Cred::ROOT, fs.root(), name.as_bytes(), NewNode::File, 0o644, true).await;
@@ -47,12 +51,11 @@ impl PausedNode {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             assert!(fs.operations_not_sent() > 0);
-        };
-        block_in_place(|| self.runtime.block_on(write));
+        });
     }
 
-    fn sync(self) {
-        block_in_place(|| self.runtime.block_on(self.fs.sync_names())).unwrap();
+    pub fn sync(self) {
+        self.run(self.fs.sync_names()).unwrap();
         block_in_place(|| self.runtime.block_on(self.fs.unmount())).unwrap();
         self.runtime.shutdown_background();
     }

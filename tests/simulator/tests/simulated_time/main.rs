@@ -10,6 +10,7 @@ mod killed_clients;
 mod late_commits;
 mod levels;
 mod old_drives;
+mod outages;
 mod packing;
 mod purge;
 mod refused_writes;

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_client::{ClientError, Cluster, Filesystem, absent_is_none};
 use forebay_control::view::{CONTROL, ControlFile, JOBS};
 use forebay_net::call_tier;
 use forebay_types::{Cred, Errno, FileKind, InodeId, Uuid};
@@ -104,7 +104,8 @@ impl Detach<'_> {
         let (cluster, fs) = (self.fs.cluster(), self.fs.id());
         match task::run_quietly(cluster, TaskSpec::Collect { fs, dry_run: false, legacy: false }).await {
             // Nothing was evicted to a tier that the hosts may not list.
-            Ok(_) | Err(ClientError::Tier(TierError::Forbidden { .. })) => {}
+            Ok(_)
+            | Err(ClientError::Tier(TierError::Forbidden { .. } | TierError::TierFault { is_denial: true, .. })) => {}
             Err(error) => return Err(error),
         }
         release(cluster, self.tier).await
@@ -236,13 +237,5 @@ impl Detach<'_> {
                 && uri.strip_prefix(&tier.url).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
         self.map.tiers.iter().filter(holds).map(|tier| tier.id).eq([self.tier.id])
-    }
-}
-
-fn absent_is_none<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
-    match result {
-        Ok(found) => Ok(Some(found)),
-        Err(ClientError::Posix(Errno::NoEntry | Errno::NotDirectory)) => Ok(None),
-        Err(error) => Err(error),
     }
 }

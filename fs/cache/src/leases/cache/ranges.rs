@@ -3,31 +3,10 @@
 //! They cache no attributes. All ranges of a file are released together, like one lease, and a grant is accepted under
 //! the same rules.
 
-use std::collections::BTreeMap;
-
 use forebay_types::{ByteRange, InodeId};
 use forebay_wire::meta::{LeaseReclaim, MetaReply};
 
 use super::{LeaseCache, Nanos, Ticket};
-
-/// A set of bytes, as the end of each maximal range by its start.
-#[derive(Default, Debug)]
-pub(super) struct RangeSet(BTreeMap<u64, u64>);
-
-impl RangeSet {
-    fn insert(&mut self, range: ByteRange) {
-        let (mut start, mut end) = (range.offset, range.end());
-        while let Some((&from, &to)) = self.0.range(..=end).next_back().filter(|(_, to)| **to >= start) {
-            self.0.remove(&from);
-            (start, end) = (start.min(from), end.max(to));
-        }
-        self.0.insert(start, end);
-    }
-
-    fn covers(&self, range: ByteRange) -> bool {
-        self.0.range(..=range.offset).next_back().is_some_and(|(_, end)| *end >= range.end())
-    }
-}
 
 impl LeaseCache {
     /// Caches the range leases in a reply, if it has any. `number` is the registration that the RPC was sent under.
@@ -48,7 +27,7 @@ impl LeaseCache {
     /// All ranges under valid leases.
     pub fn held_ranges(&self, now: Nanos) -> impl Iterator<Item = (InodeId, ByteRange)> {
         let valid = self.ranges.iter().filter(move |(ino, _)| self.is_valid(ino.shard(), now));
-        valid.flat_map(|(ino, held)| held.0.iter().map(move |(start, end)| (*ino, ByteRange::between(*start, *end))))
+        valid.flat_map(|(ino, held)| held.ranges().map(move |range| (*ino, range)))
     }
 
     /// Whether the lease that [is being flushed](Self::begin_write_back) was a range lease.

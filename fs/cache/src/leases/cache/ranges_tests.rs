@@ -1,7 +1,4 @@
-use std::collections::BTreeSet;
-
 use forebay_types::ShardId;
-use proptest::prelude::*;
 
 use super::super::claims;
 use super::*;
@@ -78,18 +75,4 @@ fn ranges_are_reclaimed_until_they_are_flushed() {
     let mut cache = holding();
     cache.registered(SHARD, 8, &[], 100);
     assert!(reclaimed(&cache).is_empty());
-}
-
-proptest! {
-    #[test]
-    fn range_set_agrees_with_a_set_of_bytes(ranges in prop::collection::vec((0..80u64, 1..12u64), 1..30)) {
-        let (mut set, mut model) = (RangeSet::default(), BTreeSet::new());
-        for (offset, len) in ranges {
-            let range = ByteRange::new(offset, len);
-            prop_assert_eq!(set.covers(range), (offset..offset + len).all(|byte| model.contains(&byte)));
-            set.insert(range);
-            model.extend(offset..offset + len);
-            prop_assert!(set.covers(range));
-        }
-    }
 }

@@ -45,7 +45,7 @@ pub(super) fn parent(tx: &mut Tx<'_>, fs: FsId, ino: InodeId, version: u64, pare
         && inode.is_dir()
         && inode.parent != parent
     {
-        inode.parent = parent;
+        (inode.parent, inode.linkable) = (parent, false);
         tx.put_inode(fs, &mut inode);
     }
     Ok(())

@@ -20,7 +20,7 @@ fn questions(table: &LeaseTable, session: SessionId) -> u64 {
 
 #[test]
 fn only_the_answer_to_a_later_question_counts() {
-    let (mut table, mut first, mut second) = (table(), CloseInquiry::default(), CloseInquiry::default());
+    let (mut table, mut first, mut second) = (table(), Inquiry::default(), Inquiry::default());
     assert!(!table.are_closes_known(FS, &[A], &mut first, 0) && !table.are_closes_known(FS, &[A], &mut second, 0));
     assert_eq!(questions(&table, A), 1);
     table.give(A, (FS, CLOSED_FILES), None, 1);
@@ -33,7 +33,7 @@ fn only_the_answer_to_a_later_question_counts() {
 
 #[test]
 fn holders_are_asked_one_by_one_and_silent_ones_never() {
-    let (mut table, mut inquiry) = (table(), CloseInquiry::default());
+    let (mut table, mut inquiry) = (table(), Inquiry::default());
     assert!(table.are_closes_known(FS, &[], &mut inquiry, 0));
     assert!(table.are_closes_known(FS, &[A, B], &mut inquiry, LEASE_NS));
     assert!(!table.are_closes_known(FS, &[A, B], &mut inquiry, 0));
@@ -42,4 +42,18 @@ fn holders_are_asked_one_by_one_and_silent_ones_never() {
     assert!(!table.are_closes_known(FS, &[B], &mut inquiry, 0), "the first has released its lock");
     table.give(B, (FS, CLOSED_FILES), None, 1);
     assert!(table.are_closes_known(FS, &[B], &mut inquiry, 0));
+}
+
+#[test]
+fn a_file_is_used_once_one_session_says_so_and_free_once_all_have_denied_it() {
+    let (mut table, key) = (table(), (FS, forebay_wire::lease::users_of(forebay_types::InodeId(2048), true)));
+    assert_eq!(table.is_used(key, &[A, B], &mut Inquiry::default(), LEASE_NS), Some(false), "both are silent");
+    for (number, answer, is_used) in [(1, Some(LeaseMode::Exclusive), true), (2, None, false)] {
+        let mut inquiry = Inquiry::default();
+        assert_eq!(table.is_used(key, &[A, B], &mut inquiry, 0), None);
+        table.give(A, key, None, number);
+        assert_eq!(table.is_used(key, &[A, B], &mut inquiry, 0), None);
+        table.give(B, key, answer, number);
+        assert_eq!(table.is_used(key, &[A, B], &mut inquiry, 0), Some(is_used));
+    }
 }

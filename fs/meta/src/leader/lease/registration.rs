@@ -79,7 +79,7 @@ impl LeaseTable {
             takes_leases: true,
             told: 0,
             revokes: VecDeque::new(),
-            closes: super::closes::Questions::default(),
+            questions: std::collections::BTreeMap::new(),
             inodes: BTreeSet::new(),
         };
         self.members.insert(session, member);

@@ -1,7 +1,7 @@
 //! Revocation and release of leases.
 
 use forebay_types::{InodeId, LeaseMode, SessionId};
-use forebay_wire::lease::{CLOSED_FILES, Revoke};
+use forebay_wire::lease::Revoke;
 
 use super::time_slices::HandoverCredit;
 use super::{CONTENTION_NS, COOL_DOWN_NS, Holder, Inode, LeaseTable, Leases, Member, Nanos};
@@ -72,8 +72,8 @@ impl LeaseTable {
             self.note_inode(inode);
             return self.flush_answered(fs, session, keep, number);
         }
-        if let (fs, CLOSED_FILES) = inode {
-            return self.closes_answered(fs, session, number);
+        if self.question_answered(session, inode, keep == Some(LeaseMode::Exclusive), number) {
+            return;
         }
         self.give_ranges(session, inode, keep, number);
         let Some(holder) = self.holder(inode, session) else { return };

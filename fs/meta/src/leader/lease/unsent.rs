@@ -4,10 +4,14 @@
 //! snapshot or an export of those inodes could lack files that were closed long before.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use forebay_types::{FsId, InodeId, LeaseMode, SessionId};
+use forebay_env::Kv;
+use forebay_types::{Errno, FsId, InodeId, LeaseMode, SessionId, Timestamp};
+use forebay_wire::meta::{MutateOp, Mutation};
 
-use super::{Inode, LeaseTable, Nanos};
+use super::{Inode, LEASE_NS, LeaseTable, Nanos};
+use crate::{PADDED, RETURNING, Shard, ShardError};
 
 /// How long a session that has returned may take before it is asked to flush, if nobody waits for it.
 const ASK_AFTER_NS: Nanos = 30_000_000_000;
@@ -61,14 +65,48 @@ impl LeaseTable {
         }
     }
 
-    /// Forgets a session that has ended for good.
+    /// Whether this leader has taken a lease on the inode from a session that may still replay its changes.
+    pub fn expects_replay(&self, inode: Inode) -> bool {
+        self.unsent.values().any(|unsent| unsent.inodes.contains(&inode))
+    }
+
+    /// The error for a [`PADDED`] commit that is replayed or that a replay may follow, and for a needless [`RETURNING`] mark.
+    pub fn refusal<K: Kv>(
+        &self,
+        shard: &Shard<K>,
+        Mutation { fs, id, cred, op, .. }: &Mutation,
+        (now, wall): (Nanos, Timestamp),
+    ) -> Result<Option<Errno>, ShardError> {
+        let refusal = match *op {
+            MutateOp::Replay(_) if *cred == PADDED => Some(Errno::Invalid),
+            MutateOp::Commit { ino, .. } if *cred == PADDED => {
+                // Only a file that is older than this leadership can have had a lease that it does not know.
+                let led = Duration::from_nanos((now + LEASE_NS).saturating_sub(self.awaited_until));
+                let may_be_unknown = self.unsent.values().any(|unsent| unsent.is_unknown)
+                    && shard.attr(*fs, ino)?.is_some_and(|attr| attr.btime.plus(led) <= wall);
+                (may_be_unknown || self.expects_replay((*fs, ino))).then_some(Errno::Invalid)
+            }
+            MutateOp::SetXattr { ino, .. } if *cred == RETURNING => {
+                self.missed.is_emptied((*fs, ino), id.session).then_some(Errno::Exists)
+            }
+            _ => None,
+        };
+        Ok(if refusal.is_some() && shard.has_stored_reply(*id)? { None } else { refusal })
+    }
+
+    /// Forgets a session that has ended for good, or has sent everything.
     pub fn forget_unsent(&mut self, session: SessionId) {
-        self.unsent.remove(&session);
+        let inodes = self.unsent.remove(&session).into_iter().flat_map(|unsent| unsent.inodes);
+        inodes.for_each(|inode| self.missed.end(inode, session));
     }
 
     pub(super) fn note_unsent(&mut self, session: SessionId, inodes: Vec<Inode>) {
         if !inodes.is_empty() {
             let unsent = self.unsent.entry(session).or_default();
+            // Otherwise it may have missed changes under an earlier leader.
+            if !unsent.is_unknown {
+                inodes.iter().for_each(|inode| self.missed.begin(*inode, session));
+            }
             unsent.inodes.extend(inodes);
             unsent.asked = None;
         }
@@ -96,7 +134,7 @@ impl LeaseTable {
         if unsent.asked.take_if(|asked| *asked == (member.number, number)).is_some()
             && keep == Some(LeaseMode::Exclusive)
         {
-            self.unsent.remove(&session);
+            self.forget_unsent(session);
         }
     }
 }

@@ -61,20 +61,25 @@ impl Closes {
             return;
         }
         let has_frozen = handles.into_iter().any(|handle| super::frozen::opener(handle).is_some());
+        self.until_released(pages, &files, has_frozen).await;
+    }
+
+    /// Waits until the RELEASE of each `close` of these files that has returned has begun, and has released its locks.
+    pub async fn until_released(&self, pages: &Pages, files: &[InodeId], has_frozen: bool) {
         let sessions = [self.session.get(), self.datasets.get().filter(|_| has_frozen)];
         let finished = async {
             for session in sessions {
                 self.catch_up(session).await;
             }
             // The kernel holds a RELEASE back until the file's read-ahead has been answered.
-            for ino in &files {
+            for ino in files {
                 pages.until_answered(*ino).await;
                 self.frozen_reads.until_done(*ino, 0..1).await;
             }
             for session in sessions {
                 self.catch_up(session).await;
             }
-            for ino in &files {
+            for ino in files {
                 self.releasing.until_done(*ino, 0..1).await;
             }
         };

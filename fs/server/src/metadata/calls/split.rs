@@ -43,7 +43,15 @@ impl Metadata {
 
     async fn begin_split(&self, shard: ShardId, fs: FsId, dir: InodeId) -> Result<(), MetaError> {
         let Some(served) = self.table.get(shard) else { return Ok(()) };
+        // A replay cannot rename or remove entries that have moved to other shards.
+        let need_no_replay = || match served.leases.with(|it| it.leader_leases.table.expects_replay((fs, dir))) {
+            true => Err(MetaError::Busy),
+            false => Ok(()),
+        };
+        need_no_replay()?;
         let claim = self.claim(&served, fs, Claimant::Shard, vec![dir]).await?;
+        // The claim may have taken the delegation from a silent session.
+        need_no_replay()?;
         let parts = parts_of(self.map.get().shards.len() as u16);
         match self.submit_holding(shard, claim.term, Input::Split { fs, dir, parts }, claim).await {
             MetaReply::Error(error) => Err(error),
