@@ -120,9 +120,13 @@ impl Checker<'_> {
                 Err(problem) => report.problems.push(self.placed(&uri, problem)),
             }
         } else if is_fixed(&input.source) && crate::core::split_newest(&uri).is_some() {
-            let newest =
-                async { self.performer.with_generation(&submitter.resolve(&input.source)?, &submitter.user).await };
-            report.problems.extend(newest.await.err().map(|problem| self.placed(&uri, problem)));
+            let newest = async {
+                self.performer.with_generation(&submitter.resolve(&input.source)?, None, &submitter.user).await
+            };
+            match newest.await {
+                Ok((_, skipped)) => report.warnings.extend(skipped.into_iter().map(|it| self.placed(&uri, it))),
+                Err(problem) => report.problems.push(self.placed(&uri, problem)),
+            }
         } else if is_fixed(&input.source) {
             let patterns = (input.include.clone(), input.exclude.clone());
             match self.survey(&input.source, submitter, Use::Read, patterns).await {

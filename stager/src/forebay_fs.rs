@@ -117,9 +117,7 @@ impl ForebayFs {
 
     /// Resolves an absolute path without following symlinks; `None` if it does not exist.
     pub async fn find(&self, path: &str) -> Result<Option<forebay_types::Attr>, FsError> {
-        let calls = self.calls().await?;
-        let found = calls.find(path).await;
-        self.said(calls.fs.session(), path.into(), found).await
+        self.with(path, async |calls| calls.find(path).await).await
     }
 
     /// Ends the session.
@@ -160,7 +158,8 @@ impl ForebayFs {
         Ok((!lease.retake(calls, &self.client).await?).then_some("another stager has taken over"))
     }
 
-    /// Runs `work` in the current session. Errors name `path`.
+    /// Runs `work` in the current session. Errors name `path`. A session that has ended is dropped, so that the next
+    /// call opens a new one.
     async fn with<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         path: &str,
@@ -168,7 +167,11 @@ impl ForebayFs {
     ) -> Result<T, FsError> {
         let calls = self.calls().await?;
         let session = calls.fs.session();
-        self.said(session, path.into(), work(calls).await).await
+        let result = work(calls).await;
+        if let Err(ClientError::SessionEnded) = result {
+            self.drop_session(session).await;
+        }
+        result.map_err(failed(path.into()))
     }
 
     /// Like [`Self::with`], for other modules.
@@ -180,17 +183,12 @@ impl ForebayFs {
         self.with(path, |calls| work(calls.fs)).await
     }
 
-    /// Converts the result of a session's calls. If the session has ended, drops it so that the next call opens a new
-    /// one.
-    async fn said<T>(&self, session: SessionId, path: String, result: Result<T, ClientError>) -> Result<T, FsError> {
-        if let Err(ClientError::SessionEnded) = result {
-            let mut opened = self.opened.lock().await;
-            if let Some(ended) = opened.take_if(|calls| calls.fs.session() == session) {
-                tracing::warn!(%session, "the stager's session has ended; opening a new one");
-                ended.fs.abandon().await;
-            }
+    async fn drop_session(&self, session: SessionId) {
+        let mut opened = self.opened.lock().await;
+        if let Some(ended) = opened.take_if(|calls| calls.fs.session() == session) {
+            tracing::warn!(%session, "the stager's session has ended; opening a new one");
+            ended.fs.abandon().await;
         }
-        result.map_err(failed(path))
     }
 }
 
@@ -274,9 +272,7 @@ impl StagingFs for ForebayFs {
     }
 
     async fn ensure_dataset(&self, dataset: Uuid, uid: u32, gid: u32) -> Result<InodeId, FsError> {
-        let calls = self.calls().await?;
-        let made = calls.ensure_dataset(dataset, (uid, gid)).await;
-        self.said(calls.fs.session(), dataset_path(dataset), made).await
+        self.with(&dataset_path(dataset), async |calls| calls.ensure_dataset(dataset, (uid, gid)).await).await
     }
 
     async fn set_hold(&self, dataset: Uuid) -> Result<(), FsError> {
@@ -302,9 +298,10 @@ impl StagingFs for ForebayFs {
     }
 
     async fn probe_snapshot(&self, name: &str, path: &str, user: TierUser) -> Result<Probed, FsError> {
-        let calls = self.calls().await?;
-        let found = snapshots::probe(&calls.fs, name, path, user).await.map_err(snapshots::stale_if_gone);
-        self.said(calls.fs.session(), format!("snapshot://{name}/{path}"), found).await
+        self.with(&format!("snapshot://{name}/{path}"), async |calls| {
+            snapshots::probe(&calls.fs, name, path, user).await.map_err(snapshots::stale_if_gone)
+        })
+        .await
     }
 
     async fn hold_snapshot(&self, snapshot: FsId, job: u32, held: bool) -> Result<(), FsError> {
@@ -313,21 +310,16 @@ impl StagingFs for ForebayFs {
     }
 
     async fn create_view(&self, view: &ViewSpec) -> Result<(), FsError> {
-        let calls = self.calls().await?;
-        let made = calls.make_view(view).await;
-        self.said(calls.fs.session(), format!("{JOBS}/{}", view.job), made).await
+        self.with(&format!("{JOBS}/{}", view.job), async |calls| calls.make_view(view).await).await
     }
 
     async fn move_view(&self, job: u32, to: &str) -> Result<(), FsError> {
-        let calls = self.calls().await?;
-        let moved = calls.move_view(job, to).await;
-        self.said(calls.fs.session(), format!("{JOBS}/{to}"), moved).await
+        self.with(&format!("{JOBS}/{to}"), async |calls| calls.move_view(job, to).await).await
     }
 
     async fn write_control(&self, job: u32, name: &str, content: &[u8]) -> Result<(), FsError> {
-        let calls = self.calls().await?;
-        let written = calls.replace(job, name, content).await;
-        self.said(calls.fs.session(), format!("{JOBS}/{job}/{CONTROL}/{name}"), written).await
+        self.with(&format!("{JOBS}/{job}/{CONTROL}/{name}"), async |calls| calls.replace(job, name, content).await)
+            .await
     }
 
     async fn paths(&self, view: &str) -> Result<BTreeMap<String, PathReport>, FsError> {
@@ -336,29 +328,20 @@ impl StagingFs for ForebayFs {
     }
 
     async fn nodes(&self, job: u32, restart: u32) -> Result<Vec<NodeMark>, FsError> {
-        let calls = self.calls().await?;
-        let marks = calls.node_marks(job, restart).await;
-        self.said(calls.fs.session(), format!("{JOBS}/{job}/{CONTROL}/nodes"), marks).await
+        self.with(&format!("{JOBS}/{job}/{CONTROL}/nodes"), async |calls| calls.node_marks(job, restart).await).await
     }
 
     async fn resolve(&self, view: &str, path: &str) -> Result<Option<InodeId>, FsError> {
-        let path = format!("{JOBS}/{view}/{path}");
-        let calls = self.calls().await?;
-        let found = calls.find(&path).await;
-        Ok(self.said(calls.fs.session(), path, found).await?.map(|attr| attr.ino))
+        Ok(self.find(&format!("{JOBS}/{view}/{path}")).await?.map(|attr| attr.ino))
     }
 
     async fn holds_files(&self, view: &str, path: &str) -> Result<bool, FsError> {
         let path = format!("{JOBS}/{view}/{path}");
-        let calls = self.calls().await?;
-        let found = calls.holds_files(&path).await;
-        self.said(calls.fs.session(), path, found).await
+        self.with(&path, async |calls| calls.holds_files(&path).await).await
     }
 
     async fn jobs_directory(&self) -> Result<InodeId, FsError> {
-        let calls = self.calls().await?;
-        let made = calls.ensure_own(JOBS).await;
-        self.said(calls.fs.session(), JOBS.into(), made).await
+        self.with(JOBS, async |calls| calls.ensure_own(JOBS).await).await
     }
 
     async fn start_task(&self, task: TaskId, spec: TaskSpec) -> Result<(), FsError> {
@@ -366,7 +349,7 @@ impl StagingFs for ForebayFs {
         self.cluster.start_task(task, spec).await.map(drop).map_err(failed(format!("task {task}")))
     }
 
-    async fn poll_task(&self, task: TaskId, version: u64, _wait_ms: u32) -> Result<Progress, FsError> {
+    async fn poll_task(&self, task: TaskId, version: u64) -> Result<Progress, FsError> {
         let polled = self.cluster.poll_task(task, version).await;
         match &polled {
             Ok(progress) => self.throughput.progressed(task, progress),

@@ -85,7 +85,7 @@ pub enum FsError {
         reason: String,
     },
     /// A checkpoint's directory is being written.
-    #[error("no generation was taken, because {0}")]
+    #[error("no new generation was taken, because {0}")]
     NotAtRest(String),
 }
 

@@ -5,7 +5,7 @@ mod batch;
 mod checkpoints;
 mod datasets;
 mod holds;
-mod tasks;
+pub(crate) mod tasks;
 
 pub(crate) use self::checkpoints::random_task;
 
@@ -168,10 +168,15 @@ impl Performer {
             Action::Run { task, view, uid, gid, work } => {
                 self.run_task(task, &view, (uid, gid), work, stop, report).await
             }
-            Action::Probe { uri, uid, gid, write, include, exclude } => {
+            Action::Probe { uri, uid, gid, write, damaged, include, exclude } => {
                 let user = tier_user(uid, gid).await?;
-                let uri = if write { uri } else { Box::pin(self.with_generation(&uri, &user)).await? };
-                Box::pin(self.probe(&uri, user, (include, exclude), write)).await.map(Answer::Probed)
+                let (uri, warnings) = if write {
+                    (uri, Vec::new())
+                } else {
+                    Box::pin(self.with_generation(&uri, damaged, &user)).await?
+                };
+                let probed = Box::pin(self.probe(&uri, user, (include, exclude), write)).await?;
+                Ok(Answer::Probed(Probed { warnings, ..probed }))
             }
             Action::FindWorkspace { workspace, uid, gid } => {
                 Box::pin(self.find_workspace(&workspace, &tier_user(uid, gid).await?)).await.map(Answer::Workspace)
@@ -390,6 +395,16 @@ impl Performer {
             self.fs.probe_part(&at, user, filter, write).await
         };
         let Found { file, files, bytes, pin, left_out } = found.map_err(|error| problem_of(&error, doing))?;
-        Ok(Probed { tier: at.tier, prefix: at.prefix, file, files, bytes, pin, left_out, snapshot: None })
+        Ok(Probed {
+            tier: at.tier,
+            prefix: at.prefix,
+            file,
+            files,
+            bytes,
+            pin,
+            left_out,
+            snapshot: None,
+            warnings: Vec::new(),
+        })
     }
 }

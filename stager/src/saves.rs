@@ -4,16 +4,19 @@
 //! only as a single file or as numbered steps, because a pause between two other files looks like the end of a save.
 //! Logs belong to no save. Only evidence makes a save *cut*, because a cut save is deleted.
 
-pub mod torch;
+mod steps;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::LazyLock;
 
+use forebay_tier::export::Doubt;
 use forebay_tier::name;
+use forebay_tier::whole::Shown;
 use forebay_types::Timestamp;
 use forebay_types::glob::Glob;
 use serde::{Deserialize, Serialize};
 
+use self::steps::Step;
 use crate::core::Occasion;
 
 /// What a trainer writes last.
@@ -47,14 +50,12 @@ const FORMATS: [(&str, Option<&str>, Last); 7] = [
     ("*.ckpt", None, Last::Nothing),
 ];
 
-const LOGS: &str = "*.log,*.log.*,log,log.txt,*[-_]log.txt,*.out,*.err,metrics.*,*[-_]metrics.*,eval*.json,\
+const LOGS: &str = "*.log,*.log.*,log,log.txt,*[-_]log.txt,*.out,*.err,stdout,stderr,metrics.*,*[-_]metrics.*,eval*.json,\
                     *.tfevents.*,hparams.yaml,**/wandb/";
 /// These are logs if the program only appends to them.
 const TEXTS: &str = "*.txt,*.csv,*.tsv,*.jsonl";
 /// The names under which programs write a file before they rename it.
-const DRAFTS: &str = "*.tmp,*.part,*.partial,.tmp*,tmp";
-/// The words before the number of a plain program's step.
-const STEP_WORDS: [&str; 6] = ["step", "epoch", "iter", "iteration", "checkpoint", "ckpt"];
+pub(crate) const DRAFTS: &str = "*.tmp,*.part,*.partial,.tmp*,tmp";
 /// A program that leaves a file alone for this long is not in a save, nor dying of one.
 const SETTLED_S: i64 = 60;
 
@@ -100,9 +101,12 @@ pub struct Entry {
     pub ctime: Timestamp,
     /// Whether it has been truncated.
     pub is_rewritten: bool,
+    pub is_rewritten_twice: bool,
     pub size_bytes: u64,
-    /// Whether its format shows that it is whole.
-    pub is_verified: bool,
+    /// What its format shows.
+    pub shown: Shown,
+    /// How its writer has ended right after closing it.
+    pub doubt: Option<Doubt>,
     /// What is wrong with it.
     pub flaw: Option<Flaw>,
 }
@@ -126,7 +130,7 @@ impl Entry {
         let path = &self.path;
         Some(match self.flaw? {
             Flaw::Open => format!("{path} is open for writing"),
-            Flaw::Abandoned => format!("the writer of {path} has died with it open ('touch' accepts it)"),
+            Flaw::Abandoned => format!("the writer of {path} has died with it open (if it is whole, 'touch' it)"),
             Flaw::Short => format!("{path} is cut short"),
         })
     }
@@ -138,10 +142,10 @@ pub struct OnlyFile {
     /// Its path without digits.
     shape: String,
     btime: Timestamp,
-    /// That of the last one that was not in doubt.
-    size_bytes: u64,
-    /// The time and size of a smaller one since then. Any later save shows that the program has survived it.
-    smaller: Option<(Timestamp, u64)>,
+    /// The time of the newest save, and its size unless it is in doubt.
+    newest: (Timestamp, Option<u64>),
+    /// The last such size before that save.
+    before_bytes: Option<u64>,
 }
 
 /// What the judgement depends on beside the files.
@@ -157,6 +161,8 @@ pub struct Context<'a> {
     pub asked_at: Option<Timestamp>,
     /// When its newest generation was taken or restored.
     pub published_at: Option<Timestamp>,
+    /// When the running attempt began, if a file has [`Doubt::Ended`].
+    pub started_at: Timestamp,
     /// [`Verdict::only_file`] of the judgement before.
     pub only_file: Option<&'a OnlyFile>,
 }
@@ -164,6 +170,8 @@ pub struct Context<'a> {
 /// The ways in which a save can fall short, from the mildest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Defect {
+    /// Its writer has ended right after it, and may not have finished it. It is not published, and stays with a warning.
+    Interrupted,
     /// Nothing shows that it is whole. It is not published, and stays.
     Unproven,
     /// It is probably cut. A generation's copy replaces it, if there is one.
@@ -229,11 +237,6 @@ enum Found {
     Markless,
 }
 
-/// The sizes of whole saves differ by a few digits.
-fn has_shrunk(size_bytes: u64, before_bytes: u64) -> bool {
-    before_bytes.saturating_sub(size_bytes) > 64 || (size_bytes == 0 && before_bytes > 0)
-}
-
 /// Judges a directory.
 #[must_use]
 pub fn judge(entries: &[Entry], context: Context<'_>) -> Verdict {
@@ -241,7 +244,17 @@ pub fn judge(entries: &[Entry], context: Context<'_>) -> Verdict {
     entries.iter().enumerate().skip(1).for_each(|(at, entry)| children[entry.parent].push(at));
     let tree = Tree { entries, children, context };
     let saves = tree.saves();
-    if saves.is_empty() { tree.plain() } else { tree.each_save(&saves) }
+    if !saves.is_empty() {
+        return tree.each_save(&saves);
+    }
+    let mut verdict = tree.plain();
+    // Only names say which plain files belong together, so none is deleted for another one's flaw.
+    for save in verdict.unfinished.iter_mut().filter(|it| it.defect == Defect::Cut && !it.path.is_empty()) {
+        if entries.iter().any(|it| !it.is_directory && it.flaw.is_none() && name::within(&save.path, &it.path)) {
+            save.defect = Defect::Doubtful;
+        }
+    }
+    verdict
 }
 
 struct Tree<'a> {
@@ -263,7 +276,7 @@ impl Tree<'_> {
             let it = &self.entries[at];
             let is_appended = match marker {
                 Some(marker) => it.btime < self.entries[marker].ctime,
-                None => it.flaw.is_some() || it.mtime.secs > it.btime.secs + 1,
+                None => Step::of(it.name()).is_none() && (it.flaw.is_some() || it.mtime.secs > it.btime.secs + 1),
             };
             let is_log = logs.has(it) || drafts.has(it) || (texts.has(it) && !it.is_rewritten && is_appended);
             !it.is_directory && (marker == Some(at) || !is_log)
@@ -390,6 +403,10 @@ impl Tree<'_> {
         let (entries, top) = (self.entries, &self.entries[save]);
         let marker = match found {
             Found::Unmarked => return Some((Defect::Cut, format!("the save ./{} is unfinished", top.path))),
+            Found::Markless if top.doubt.is_some() && top.flaw.is_none() => {
+                let earlier = entries.iter().filter(|it| it.mtime < top.mtime && it.shape() == top.shape());
+                return self.doubt(top, earlier.max_by_key(|it| it.mtime).map(|it| it.size_bytes));
+            }
             Found::Markless => None,
             Found::Marked(marker) => Some(marker),
         };
@@ -457,28 +474,32 @@ impl Tree<'_> {
 
     fn plain(&self) -> Verdict {
         let (entries, mut verdict) = (self.entries, Verdict { is_plain: true, ..Verdict::default() });
-        let files = self.state(0..entries.len(), None);
+        let mut files = self.state(0..entries.len(), None);
         let is_dropped = |(at, it): &(usize, &Entry)| {
             let is_draft = || Patterns::of(DRAFTS).has(it);
             it.flaw.is_some() && files.binary_search(at).is_err() && (it.flaw == Some(Flaw::Short) || is_draft())
         };
         verdict.flawed = entries.iter().enumerate().filter(is_dropped).map(|(_, it)| it.path.clone()).collect();
         let flawed = files.iter().find_map(|at| entries[*at].flawed());
-        let mut shrunk = None;
+        // Files that are older than one which has been rewritten twice since are settings, and no parts of its save.
+        let is_only_save = |&at: &usize| {
+            let is_setting = |it: &Entry| it.mtime <= entries[at].btime && Step::of(&it.path).is_none();
+            entries[at].is_rewritten_twice && files.iter().all(|other| *other == at || is_setting(&entries[*other]))
+        };
+        let only = files.iter().copied().find(is_only_save).filter(|_| !self.is_vouched_for() && files.len() > 1);
+        let has_settings = only.is_some();
+        files.retain(|at| only.is_none_or(|only| *at == only));
+        let mut doubt = None;
         if let [only] = files[..] {
-            let Entry { ref path, btime, mtime, size_bytes, flaw, .. } = entries[only];
-            let shape = path.replace(|c: char| c.is_ascii_digit(), "");
+            let file @ &Entry { btime, mtime, size_bytes, .. } = &entries[only];
+            let shape = file.path.replace(|c: char| c.is_ascii_digit(), "");
             let first = self.context.only_file.filter(|first| first.shape == shape).cloned();
-            let first = verdict.only_file.insert(first.unwrap_or(OnlyFile { shape, btime, size_bytes, smaller: None }));
-            if let Some((_, survived_bytes)) = first.smaller.take_if(|(at, _)| *at < mtime) {
-                first.size_bytes = survived_bytes;
-            }
-            shrunk = self.shrunk(&entries[only], first.size_bytes);
-            if flaw.is_none() && shrunk.is_none() {
-                (first.size_bytes, first.smaller) = (size_bytes, None);
-            } else if flaw.is_none() {
-                first.smaller = (self.context.occasion == Occasion::Periodic).then_some((mtime, size_bytes));
-            }
+            let first = first.unwrap_or(OnlyFile { shape, btime, newest: (mtime, None), before_bytes: None });
+            let before_bytes = first.newest.1.filter(|_| first.newest.0 != mtime).or(first.before_bytes);
+            let newest = (mtime, (file.flaw.is_none() && file.doubt != Some(Doubt::Failed)).then_some(size_bytes));
+            // A file that is overwritten in place keeps its size anyway.
+            doubt = self.doubt(file, before_bytes.filter(|_| file.is_rewritten || btime != first.btime));
+            verdict.only_file = Some(OnlyFile { newest, before_bytes, ..first });
         }
         let unproven = |reason: &str| Some((Defect::Unproven, reason.to_owned()));
         let defect = match (self.context.marker, &files[..]) {
@@ -486,10 +507,12 @@ impl Tree<'_> {
             (Some(marker), _) => Some((Defect::Doubtful, format!("its marker {marker} is missing"))),
             // A script can exit with 0 after its program has failed in a save.
             _ if self.context.occasion != Occasion::Asked && self.steps(&files, &mut verdict) => return verdict,
-            (_, [only]) if entries[*only].flaw == Some(Flaw::Short) => flawed.map(|reason| (Defect::Cut, reason)),
+            (_, [only]) if entries[*only].flaw == Some(Flaw::Short) && !has_settings => {
+                flawed.map(|reason| (Defect::Cut, reason))
+            }
             _ if flawed.is_some() => flawed.map(|reason| (Defect::Doubtful, reason)),
-            _ if self.is_vouched_for() => None,
-            _ if shrunk.is_some() => shrunk,
+            _ if doubt.is_some() => doubt,
+            _ if self.is_vouched_for() || self.has_outlived_a_step(&files) => None,
             (_, [only]) if self.is_whole_alone(&entries[*only], &verdict) => None,
             (_, [_]) => unproven("its only file may be half of its first save: give marker="),
             _ => {
@@ -506,21 +529,47 @@ impl Tree<'_> {
         verdict
     }
 
-    /// A program that dies in a save often closes its file, which is then only smaller than that of the save before.
-    fn shrunk(&self, file: &Entry, before_bytes: u64) -> Option<(Defect, String)> {
-        let Context { occasion, now, asked_at, published_at, .. } = self.context;
-        let (alive_at, defect) = if occasion == Occasion::Periodic {
-            (Some(now), Defect::Unproven)
-        } else {
-            (published_at, Defect::Doubtful)
-        };
-        let is_proven = file.is_verified
-            || self.is_vouched_for()
-            || asked_at.is_some_and(|asked| file.mtime <= asked)
-            || alive_at.is_some_and(|alive| alive.secs - file.mtime.secs >= SETTLED_S);
-        let reason =
-            || format!("{} has only {} bytes, and the save before had {before_bytes}", file.path, file.size_bytes);
-        (!is_proven && has_shrunk(file.size_bytes, before_bytes)).then(|| (defect, reason()))
+    /// Judges a closed file that no marker follows. A program that dies in a save often closes its file.
+    fn doubt(&self, file: &Entry, before_bytes: Option<u64>) -> Option<(Defect, String)> {
+        let (Context { occasion, now, asked_at, published_at, started_at, .. }, Entry { path, size_bytes, mtime, .. }) =
+            (self.context, file);
+        let is_asked = occasion == Occasion::Asked || asked_at.is_some_and(|asked| *mtime <= asked);
+        let (is_as_long, before_bytes) = (before_bytes == Some(*size_bytes), before_bytes.unwrap_or(0));
+        // The sizes of compressed saves vary.
+        let is_small = *size_bytes < before_bytes - before_bytes / 16;
+        let is_verified =
+            file.shown == Shown::End || (file.shown == Shown::Likely && !(is_small && file.doubt.is_some()));
+        if is_verified || is_asked || is_as_long {
+            return None;
+        }
+        let lacks_much = is_small && occasion == Occasion::Ended;
+        let alive_at = if occasion == Occasion::Periodic { Some(now) } else { published_at };
+        let is_young = alive_at.is_none_or(|alive| alive.secs - mtime.secs < SETTLED_S);
+        // The signal that ends a program ends its attempt too.
+        let has_lived_on =
+            occasion == Occasion::Success || (occasion == Occasion::Periodic && !is_young && *mtime > started_at);
+        if file.doubt.is_some_and(|doubt| doubt == Doubt::Failed || !has_lived_on) {
+            let reason = match file.shown {
+                Shown::Unended => format!("{path} may be cut short: it does not end as a pickle does"),
+                _ => {
+                    format!("{path} may be cut short: its writer has ended right after it (if it is whole, 'touch' it)")
+                }
+            };
+            return Some((if lacks_much { Defect::Doubtful } else { Defect::Interrupted }, reason));
+        }
+        // No node has marked it if its writer is still unwinding, or has read from a pipe whose other end has died.
+        let has_shrunk = lacks_much || (occasion == Occasion::Periodic && *size_bytes < before_bytes);
+        let reason = || format!("{path} has only {size_bytes} bytes, and the save before had {before_bytes}");
+        (is_young && has_shrunk).then(|| (if lacks_much { Defect::Doubtful } else { Defect::Unproven }, reason()))
+    }
+
+    /// Whether the files are one step's, and an entry beside it was removed after them. Programs remove older steps last.
+    fn has_outlived_a_step(&self, files: &[usize]) -> bool {
+        let (entries, removed) = (self.entries, self.entries[0].mtime);
+        let number = |at: &usize| Step::of(&entries[*at].path).map(|step| step.number);
+        let is_done = |at: &usize| entries[*at].mtime < removed && entries[*at].doubt.is_none();
+        files.iter().all(|at| number(at).is_some() && number(at) == number(&files[0]) && is_done(at))
+            && self.children[0].iter().all(|at| entries[*at].ctime < removed)
     }
 
     fn is_whole_alone(&self, file: &Entry, verdict: &Verdict) -> bool {
@@ -529,86 +578,6 @@ impl Tree<'_> {
         let is_alone = Step::of(&file.path).is_none_or(|step| step.top == file.path);
         let is_successor = verdict.only_file.as_ref().is_some_and(|first| first.btime != file.btime);
         file.is_rewritten || is_successor || ((is_alone || is_old) && self.context.occasion == Occasion::Ended)
-    }
-
-    /// Judges plain files as numbered steps. Returns false if they are not several of those.
-    fn steps(&self, files: &[usize], verdict: &mut Verdict) -> bool {
-        let (entries, mut steps) = (self.entries, BTreeMap::<u64, Vec<(usize, Step<'_>)>>::new());
-        let mut others = Vec::new();
-        for &at in files {
-            match Step::of(&entries[at].path) {
-                Some(step) => steps.entry(step.number).or_default().push((at, step)),
-                None => others.push(&entries[at]),
-            }
-        }
-        // Files that are written again are the parts of one save, whatever their names.
-        if steps.len() < 2 || steps.values().flatten().any(|(at, _)| entries[*at].is_rewritten) {
-            return false;
-        }
-        // The names of the step before, and those that all earlier steps have.
-        let (mut before, mut usual) = (BTreeSet::new(), None::<BTreeSet<(&str, &str)>>);
-        let (newest, mut sizes) = (steps.keys().next_back().copied(), HashMap::<(&str, &str), u64>::new());
-        for (&number, parts) in &steps {
-            let mut names: BTreeSet<_> = parts.iter().map(|(_, step)| step.around).collect();
-            let is_part = usual.as_ref().is_some_and(|usual| names.is_subset(usual) && names != *usual);
-            let lack = match self.context.occasion {
-                _ if names.is_superset(&before) => None,
-                Occasion::Ended if is_part => Some(Defect::Doubtful),
-                // The last step of a run may have other names.
-                Occasion::Success if !is_part => None,
-                _ => Some(Defect::Unproven),
-            };
-            let flawed = parts.iter().map(|(at, _)| &entries[*at]).find(|it| it.flaw.is_some());
-            let defect = match flawed {
-                Some(it) if it.flaw == Some(Flaw::Open) => it.flawed().map(|reason| (Defect::Unproven, reason)),
-                Some(it) => it.flawed().map(|reason| (Defect::Cut, reason)),
-                None if Some(number) != newest => None,
-                None => {
-                    let lack = lack.map(|defect| (defect, format!("step {number} lacks a file of the step before it")));
-                    lack.max(parts.iter().find_map(|(at, step)| self.shrunk(&entries[*at], *sizes.get(&step.around)?)))
-                }
-            };
-            sizes.extend(parts.iter().map(|(at, step)| (step.around, entries[*at].size_bytes)));
-            match defect {
-                None => verdict.whole.extend(parts.iter().map(|(at, _)| at)),
-                Some((defect, reason)) => {
-                    for top in parts.iter().map(|(_, step)| step.top).collect::<BTreeSet<_>>() {
-                        let (path, reason) = (top.to_owned(), reason.clone());
-                        verdict.unfinished.push(Unfinished { path, defect, reason, is_in_place: false });
-                    }
-                }
-            }
-            names.retain(|(start, end)| !start.contains("best") && !end.contains("best"));
-            usual = Some(usual.map_or_else(|| names.clone(), |usual| &usual & &names));
-            before = names;
-        }
-        verdict.flawed.extend(others.iter().filter(|it| it.flaw.is_some()).map(|it| it.path.clone()));
-        true
-    }
-}
-
-/// The number of a step in a path.
-struct Step<'a> {
-    number: u64,
-    /// The path before and after it.
-    around: (&'a str, &'a str),
-    /// The path up to the end of the name that has it.
-    top: &'a str,
-}
-
-impl<'a> Step<'a> {
-    fn of(path: &'a str) -> Option<Self> {
-        path.match_indices(|c: char| c.is_ascii_digit()).find_map(|(at, _)| {
-            let word = path[..at].trim_end_matches(['-', '_', '=', '.']).to_ascii_lowercase();
-            let after = path[at..].trim_start_matches(|c: char| c.is_ascii_digit());
-            let end = path.len() - after.len();
-            let number = path[at..end].parse().ok().filter(|_| STEP_WORDS.iter().any(|it| word.ends_with(it)))?;
-            Some(Self {
-                number,
-                around: (&path[..at], after),
-                top: &path[..end + after.find('/').unwrap_or(after.len())],
-            })
-        })
     }
 }
 

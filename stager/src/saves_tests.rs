@@ -1,3 +1,5 @@
+use std::collections::BTreeSet;
+
 use super::*;
 
 /// Builds a directory from what a program has done, 10 s apart. After a path, `+` appends to it, `!` dies with it open,
@@ -15,6 +17,7 @@ fn written(steps: &str) -> Vec<Entry> {
                 entries.push(Entry { path: part.into(), parent, is_directory, btime: now, ..Entry::default() });
             }
             parent = known.unwrap_or(entries.len() - 1);
+            entries[parent].is_rewritten_twice |= entries[parent].is_rewritten && !step.contains('+');
             entries[parent].is_rewritten |= known.is_some() && part == path && !step.contains('+');
         }
         let flaws = [('!', Flaw::Abandoned), ('~', Flaw::Open), ('<', Flaw::Short)];
@@ -126,6 +129,18 @@ fn plain_files_count_only_if_something_shows_that_they_are_whole() {
             (Ended, "step-1/a step-1/b step-2/a", "step-1 Doubtful:step-2"),
             (Ended, "step-1/a step-1/b step-2/c", "step-1 Unproven:step-2"),
             (Ended, "config step-1.pt step-2.pt step-3.pt<", "step-1.pt step-2.pt Cut:step-3.pt"),
+            (Ended, "step_1.csv step_2.csv step_3.csv!", "step_1.csv step_2.csv Cut:step_3.csv"),
+            (Ended, "model_1 model_2 model_3!", "model_1 model_2 Cut:model_3"),
+            (Ended, "model_2 model_1 model_3!", "Doubtful: stop"),
+            (Ended, "rank_1 rank_2 rank_3!", "Doubtful: stop"),
+            (Ended, "step_1_loss_3 step_2_loss_2", "step_1_loss_3 step_2_loss_2"),
+            (Ended, "a/step_1 a/step_2 a/step_3 b/step_1 b/step_2", "a b"),
+            (Ended, "a/step_1 a/step_2 a/step_3 b/step_1!", "a Cut:b/step_1"),
+            (Ended, "a/step_1 a/step_2 b/step_1 b/step_2!", "a b Unproven:a/step_2 Cut:b/step_2"),
+            (Ended, "step_1.a step_1.b step_2.a step_2.b!", "step_1.a step_1.b Doubtful:step_2.a Cut:step_2.b"),
+            (Periodic, "config stderr~ model model model", "model"),
+            (Periodic, "model other model model", "Unproven: stop"),
+            (Ended, "epoch0_step1 epoch0_step2!", "epoch0_step1 Cut:epoch0_step2"),
             (Ended, "model model.tmp!", "model without:model.tmp"),
             (Ended, "step_3/model", "Unproven: stop"),
             (Ended, "model!", "Doubtful: stop"),
@@ -140,6 +155,31 @@ fn plain_files_count_only_if_something_shows_that_they_are_whole() {
             (Asked, "a b!", "Doubtful: stop"),
         ],
     );
+}
+
+#[test]
+fn no_sound_plain_file_is_deleted_or_left_out_in_silence() {
+    let paths = ["step_1/a", "step_2/a", "step_2/b", "x/step_1", "y/step_2", "step_2.c", "m_1", "config"];
+    for code in 0..paths.len().pow(3) * 3 {
+        let [a, b, c] = [0, 1, 2].map(|digit| paths[code / 3 / paths.len().pow(digit) % paths.len()]);
+        let steps = format!("{a} {b} {c}{}", ["", "!", "<"][code % 3]);
+        let entries = written(&steps);
+        let verdict = judge(&entries, Context { occasion: Occasion::Ended, ..Context::default() });
+        let is_silent = verdict.whole.is_empty() && verdict.unfinished.is_empty();
+        for file in entries.iter().filter(|it| !it.is_directory && it.flaw.is_none()) {
+            let is_deleted = |it: &Unfinished| it.defect == Defect::Cut && name::within(&it.path, &file.path);
+            assert!(!is_silent && !verdict.unfinished.iter().any(is_deleted), "{steps}: {}", file.path);
+        }
+    }
+}
+
+#[test]
+fn a_step_that_has_outlived_the_one_before_is_whole() {
+    let mut entries = written("step_2/a step_2/b");
+    let periodic = Context { occasion: Occasion::Periodic, ..Context::default() };
+    assert!(judge(&entries, periodic).whole.is_empty());
+    entries[0].mtime.secs = 30;
+    assert_eq!(judge(&entries, periodic).whole.len(), 2);
 }
 
 #[test]
@@ -166,27 +206,47 @@ fn an_only_file_counts_once_it_has_replaced_another() {
 }
 
 #[test]
-fn a_plain_save_that_has_shrunk_counts_only_if_its_program_has_lived_on() {
+fn a_save_whose_writer_may_have_unwound_needs_other_evidence() {
+    use Defect::{Doubtful, Interrupted, Unproven};
     use Occasion::{Asked, Ended, Periodic, Success};
+    use Shown::{End, Likely, Nothing};
+    let (failed, ended) = (Some(Doubt::Failed), Some(Doubt::Ended));
     let cases = [
-        (Ended, 1_000, false, 100, Some(Defect::Doubtful)),
-        (Ended, 1_000, true, 0, None),
-        (Ended, 99_990, false, 0, None),
-        (Periodic, 1_000, false, 30, Some(Defect::Unproven)),
-        (Periodic, 1_000, false, 100, None),
-        (Success, 1_000, false, 0, None),
+        (Ended, failed, 1_000, Nothing, 100, Some(Doubtful)),
+        (Ended, failed, 99_999, Nothing, 0, Some(Interrupted)),
+        (Ended, ended, 100_001, Nothing, 0, Some(Interrupted)),
+        (Periodic, failed, 1_000, Nothing, 100, Some(Interrupted)),
+        (Success, failed, 1_000, Nothing, 0, Some(Interrupted)),
+        (Success, ended, 1_000, Nothing, 0, None),
+        (Periodic, ended, 100_001, Nothing, 30, Some(Interrupted)),
+        (Periodic, ended, 100_001, Nothing, 100, None),
+        (Ended, failed, 99_000, Likely, 0, None),
+        (Ended, failed, 1_000, Likely, 0, Some(Doubtful)),
+        (Asked, failed, 1_000, Nothing, 0, None),
+        (Ended, failed, 1_000, End, 0, None),
+        (Ended, failed, 100_000, Nothing, 0, None),
+        (Ended, None, 1_000, Nothing, 100, Some(Doubtful)),
+        (Ended, None, 1_000, End, 0, None),
+        (Ended, None, 99_990, Nothing, 0, None),
+        (Periodic, None, 99_999, Nothing, 30, Some(Unproven)),
+        (Periodic, None, 1_000, Nothing, 100, None),
+        (Success, None, 1_000, Nothing, 0, None),
     ];
-    for (first, both) in [("state", "state state"), ("step-1", "step-1 step-2")] {
+    for (first, both) in [("state", "state state"), ("step-1", "step-1 step-2"), ("1.ckpt", "1.ckpt 2.ckpt")] {
         let sized =
             |steps| written(steps).into_iter().map(|it| Entry { size_bytes: 100_000, ..it }).collect::<Vec<_>>();
         let only_file = judge(&sized(first), Context { occasion: Asked, ..Context::default() }).only_file;
-        for (occasion, size_bytes, is_verified, secs, defect) in cases {
+        for case @ (occasion, doubt, size_bytes, shown, secs, defect) in cases {
             let (mut entries, now) = (sized(both), Timestamp { secs, nanos: 0 });
-            let last = entries.last_mut().unwrap();
-            (last.size_bytes, last.is_verified) = (size_bytes, is_verified);
-            let verdict =
-                judge(&entries, Context { occasion, now, only_file: only_file.as_ref(), ..Context::default() });
-            assert_eq!(verdict.unfinished.first().map(|it| it.defect), defect, "{both} {occasion:?} {size_bytes}");
+            let context = Context { occasion, now, only_file: only_file.as_ref(), ..Context::default() };
+            let last = entries.len() - 1;
+            (entries[last].size_bytes, entries[last].shown) = (size_bytes, shown);
+            // A look before the node has marked the file must not make it its own measure.
+            let only_file = judge(&entries, context).only_file;
+            entries[last].doubt = doubt;
+            let verdict = judge(&entries, Context { only_file: only_file.as_ref(), ..context });
+            let defect = defect.filter(|_| doubt.is_some() || first != "1.ckpt");
+            assert_eq!(verdict.unfinished.first().map(|it| it.defect), defect, "{both} {case:?}");
         }
     }
 }

@@ -9,7 +9,17 @@ use crate::fs::{FsError, StagingDirection, problem_of};
 /// Returns the result of probing `path` in a snapshot.
 pub(crate) fn probed(snapshot: InputSnapshot, path: &str, files: u64, bytes: u64) -> Probed {
     let (prefix, pin, snapshot) = (path.to_owned(), snapshot.id.to_string(), Some(snapshot));
-    Probed { tier: TierId(0), prefix, file: None, files, bytes, pin, left_out: Vec::new(), snapshot }
+    Probed {
+        tier: TierId(0),
+        prefix,
+        file: None,
+        files,
+        bytes,
+        pin,
+        left_out: Vec::new(),
+        snapshot,
+        warnings: Vec::new(),
+    }
 }
 
 /// Converts an error of probing or holding the snapshot of `uri` to the problem that the job's user sees.

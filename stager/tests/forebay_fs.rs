@@ -166,6 +166,8 @@ async fn holds_marks_and_control_files_are_idempotent() {
     let sums: Vec<_> = paths.iter().map(|(marks, sum)| (marks.as_str(), sum.bytes.fuse_bytes)).collect();
     assert_eq!((sums, paths["1"].unused["rdma"].as_str()), (vec![("1", 3), ("10", 4)], "no device"));
     assert!(stager.paths("8").await.unwrap().is_empty());
+    world.fs.make_dirs(&ROOT, "/job/7/.forebay/nodes/1/n5.paths", 0o755).await.unwrap();
+    assert!(stager.paths("7").await.is_err(), "a report that cannot be read may tell of lost work");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -139,7 +139,7 @@ pub(crate) async fn source_of(fs: &Filesystem, store: &Tier) -> Result<Option<(R
     let is_finished = state.as_ref().is_none_or(|state| state.ends_with(DOWNLOADED.as_bytes()));
     let Some(key) = source.or(state) else { return Ok(None) };
     let key = String::from_utf8_lossy(&key);
-    let locator = Locator::parse(&store.url(key.strip_suffix(DOWNLOADED).unwrap_or(&key))).ok();
+    let locator = Locator::parse(&store.url(key.trim_suffix(DOWNLOADED))).ok();
     Ok(locator.map(|locator| (Repository::new(store.clone(), locator), is_finished)))
 }
 
@@ -174,7 +174,7 @@ async fn claim(fs: Filesystem, key: &str) -> Result<Option<Bytes>, ClientError> 
     if let Some(state) = state_of(fs.clone()).await? {
         return Ok(Some(state));
     }
-    if !is_empty(&fs).await? {
+    if !fs.tree().is_empty(InodeId::ROOT).await? {
         return Ok(None);
     }
     let closed = SetAttr { mode: Some(0o700), uid: Some(0), gid: Some(0), ..SetAttr::default() };
@@ -182,16 +182,11 @@ async fn claim(fs: Filesystem, key: &str) -> Result<Option<Bytes>, ClientError> 
     fs.removexattr(&root, InodeId::ROOT, b"system.posix_acl_access").await?;
     fs.removexattr(&root, InodeId::ROOT, b"system.posix_acl_default").await?;
     // A user may have created an entry before the root was closed.
-    if !is_empty(&fs).await? {
+    if !fs.tree().is_empty(InodeId::ROOT).await? {
         return Ok(None);
     }
     set_state(fs, key).await?;
     Ok(Some(Bytes::copy_from_slice(key.as_bytes())))
-}
-
-async fn is_empty(fs: &Filesystem) -> Result<bool, ClientError> {
-    let (entries, _) = fs.readdir(&Cred::ROOT, InodeId::ROOT, 0, 3, false).await?;
-    Ok(entries.iter().all(|entry| matches!(&entry.name[..], b"." | b"..")))
 }
 
 async fn set_state(fs: Filesystem, state: &str) -> Result<(), ClientError> {

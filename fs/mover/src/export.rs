@@ -26,6 +26,7 @@ use forebay_tier::import::Selection;
 use forebay_tier::manifest::{Attributes, Author, FileEntries, FileEntry, Manifest, SymlinkEntry};
 use forebay_tier::name;
 use forebay_types::{Attr, ByteRange, Cred, FileKind, InodeId, TierId};
+use forebay_wire::level::Level;
 use forebay_wire::tier::{Conflict, Delivery, ExportClaim, LeftOutReason, TierError, TierUser};
 
 use self::commit::Destination;
@@ -146,13 +147,28 @@ pub(crate) async fn open(
 pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &ExportTarget) -> Result<(), TierError> {
     let tier = work.retry(|| work.tier(to.tier)).await?.as_user(to.as_user.as_ref()).as_writer(to.writer());
     work.retry(|| identity::need_mounted(&work.stores, to.tier)).await?;
+    let source = &match tier.directory() {
+        Some(directory) => {
+            let place = name::trim(&to.prefix);
+            // A version lies beside its destination.
+            let place = if to.conflict == Conflict::Version { name::split(place).0 } else { place };
+            let shared = work.retry(|| directory.clone().shared_bits(place)).await?;
+            Box::pin(source.as_reachable(path, shared)).await?
+        }
+        None => source.clone(),
+    };
     let destination = Destination::choose(work, &tier, to, source, &to.place(name::split(path).1)).await?;
     let keys = &destination.keys;
     let slash = if source.kind() == FileKind::Directory { "/" } else { "" };
     let url = format!("{}{slash}", tier.url(&keys.file("")).trim_end_matches('/'));
     work.task.set_destination(url.clone());
     let overwrites = to.conflict == Conflict::Overwrite;
-    let claim = ExportClaim { url: url.clone(), overwrites, is_job_output: !to.id.is_empty() };
+    let mut claim = ExportClaim { url: url.clone(), overwrites, is_job_output: !to.id.is_empty() };
+    // Hosts of the previous release claim the URL as it was given.
+    if let Some(directory) = tier.as_user(None).directory().filter(|_| work.stores.cluster().level() >= Level::NEWEST) {
+        let key = &keys.file("");
+        claim.url = name::trim(&work.retry(|| directory.clone().real_url(key)).await?).to_owned() + slash;
+    }
     Box::pin(turns::wait(work, claim, to.tag == Delivery::COMMAND_TAG)).await?;
     let mut survey = Box::pin(source.survey()).await?;
     if !to.is_of_job() {
@@ -163,7 +179,7 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
             survey = Box::pin(source.survey()).await?;
         }
     }
-    let largest_bytes = survey.largest_bytes.unwrap_or(0);
+    let (largest_bytes, groups) = (survey.largest_bytes.unwrap_or(0), std::mem::take(&mut survey.groups));
     let (outline, unchanged, outdated, open) = Default::default();
     let export = &Export { work, tier: &tier, to, keys, outline, unchanged, outdated, open, readers: 0o044.into() };
     let may_follow = matches!(to.series, Series::Copy) && to.conflict == Conflict::Fail;
@@ -225,6 +241,10 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
         let has_own_links = earlier.is_some_and(|earlier| !earlier.symlinks.is_empty());
         let mode = if overwrites || has_own_links { PutMode::Overwrite } else { PutMode::Create };
         manifest.native = outline.write(work, &directory, keys, mode).await?;
+        for (path, gid, mode) in &groups {
+            let key = &keys.file(&to.place(path));
+            work.retry(|| directory.clone().pass_on_group(name::trim(key), *gid, *mode)).await?;
+        }
     }
     work.task.set_left_out(outline.left_out);
     // Not retried here: if the tier was unmounted meanwhile, the files must be copied again.

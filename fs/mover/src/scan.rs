@@ -74,6 +74,8 @@ struct Scan<'a> {
     exports: Exports,
     /// The other users who have an unfinished delivery above the current tree, each with the error for their files.
     unfinished: Vec<(u32, TierError)>,
+    /// The key and the path of a manifest in the current tree that the user cannot read.
+    private: Option<(String, String)>,
     clashes: Clashes<SourceFile>,
     /// The key of the source's directory.
     source: String,
@@ -91,6 +93,7 @@ pub(crate) async fn run(request: Request<'_>, prefix: &str) -> Result<Contents, 
         contents: Contents::new(filter),
         exports: Exports::default(),
         unfinished: Vec::new(),
+        private: None,
         clashes: Clashes::default(),
         source: String::new(),
         staged: HashMap::new(),
@@ -250,16 +253,24 @@ impl Scan<'_> {
                 }
             }
             Entry::Unusable { key, is_directory, error } => {
-                self.exports.unseen.remove(&key);
+                // Nor is anything below it missing.
+                self.exports.supersede(&key, false);
                 if let Some(path) = tree.path_of(&key) {
-                    self.unusable(&key, path, is_directory, error);
+                    if is_directory || !is_manifest_name(&key) || self.exports.lists(&key) {
+                        self.unusable(path, is_directory, error);
+                    } else {
+                        self.contents.leave_out(LeftOutReason::Manifest, &path);
+                        if self.selection.enters(name::split(&path).0) {
+                            self.private_manifest(&key, path).await?;
+                        }
+                    }
                 }
             }
         }
         Ok(())
     }
 
-    fn unusable(&mut self, key: &str, path: String, is_directory: bool, error: TierError) {
+    fn unusable(&mut self, path: String, is_directory: bool, error: TierError) {
         if is_directory {
             let shown = format!("{path}/");
             self.contents.note_seen(&shown);
@@ -267,9 +278,6 @@ impl Scan<'_> {
                 true => self.contents.refuse(&shown, error),
                 false => self.contents.leave_out(LeftOutReason::Excluded, &shown),
             }
-        } else if is_manifest_name(key) && !self.exports.lists(key) {
-            // A manifest is as private as the most private of its files.
-            self.contents.leave_out(LeftOutReason::Manifest, &path);
         } else if self.selects(&path) {
             self.contents.refuse(&path, error);
         }

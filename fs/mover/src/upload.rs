@@ -15,12 +15,13 @@ use forebay_client::{ClientError, Cluster};
 use forebay_cluster::UPLOAD_JOB;
 use forebay_object::PutMode;
 use forebay_tier::evict::blocks;
+use forebay_tier::pieces::SMALL_BYTES;
 use forebay_tier::progress::Account;
 use forebay_tier::upload::{
-    Change, ENCRYPTED_FORMAT, FORMAT, LAYERS_MAX, Locator, Manifest, Marker, Object, PACK_BYTES, Packer, Parts, Sealed,
-    Span, changes, id_of,
+    Change, ENCRYPTED_FORMAT, FORMAT, LAYERS_MAX, Locator, Manifest, Marker, Object, PACK_BYTES, Packer, Parts,
+    SPAN_BYTES, Sealed, Span, changes, id_of,
 };
-use forebay_types::{Attr, FileKind, FsId, InodeId, TierId, Uuid};
+use forebay_types::{Attr, ByteRange, FileKind, FsId, InodeId, TierId, Uuid};
 use forebay_wire::access::WrappedKey;
 use forebay_wire::cluster::ClusterError;
 use forebay_wire::snapshot::SnapshotState;
@@ -280,11 +281,31 @@ impl Target<'_> {
 #[derive(Default)]
 struct Batch {
     steps: Vec<Change>,
-    reads: usize,
+    /// Each inode and range to read. A range may include several spans, and the holes between them.
+    reads: Vec<(u64, Span)>,
     read_bytes: u64,
     /// The progress that the batch completes.
     done_files: u64,
     done_bytes: u64,
+}
+
+impl Batch {
+    /// Adds a span to the reads. Those of a fragmented file are joined, so that they do not take a request each.
+    fn add_read(&mut self, id: u64, span: &Span) {
+        let is_near = |(file, last): &&mut (u64, Span)| {
+            *file == id
+                && span.range.offset - last.range.end() < SMALL_BYTES
+                && span.range.end() - last.range.offset <= SPAN_BYTES
+        };
+        if let Some((_, last)) = self.reads.last_mut().filter(is_near) {
+            self.read_bytes += span.range.end() - last.range.end();
+            last.range = ByteRange::between(last.range.offset, span.range.end());
+            last.extents.extend_from_slice(&span.extents);
+        } else {
+            self.read_bytes += span.range.len;
+            self.reads.push((id, span.clone()));
+        }
+    }
 }
 
 /// Compares the snapshot's inodes with those of the earlier upload, and writes the differences.
@@ -331,12 +352,11 @@ impl LayerWriter<'_> {
                 let counted = span.range.len.min(bytes);
                 bytes -= counted;
                 self.batch.done_bytes += counted;
-                self.batch.read_bytes += span.range.len;
-                self.batch.reads += 1;
+                self.batch.add_read(id, span);
             }
             self.batch.steps.push(step);
             let batch = &self.batch;
-            if batch.read_bytes >= PACK_BYTES || batch.reads >= CONCURRENCY || batch.steps.len() >= STEPS_MAX {
+            if batch.read_bytes >= PACK_BYTES || batch.reads.len() >= CONCURRENCY || batch.steps.len() >= STEPS_MAX {
                 self.flush().await?;
             }
         }
@@ -346,23 +366,23 @@ impl LayerWriter<'_> {
 
     /// Reads and packs the batch's data. Meanwhile it writes the objects that the previous batch has completed.
     async fn flush(&mut self) -> Result<(), TierError> {
-        let Batch { steps, done_files, done_bytes, .. } = std::mem::take(&mut self.batch);
+        let Batch { steps, reads: wanted, done_files, done_bytes, .. } = std::mem::take(&mut self.batch);
         let (source, target) = (self.source, self.target);
         let _memory = target.work.stores.up.reserve(2 * PACK_BYTES).await;
         let mut reads = Vec::new();
-        for step in &steps {
-            if let Change::Read { id, span, .. } = step {
-                reads.push(source.read(*id, span).boxed());
-            }
+        for (id, span) in &wanted {
+            reads.push(source.read(*id, span).boxed());
         }
         let (reading, writing) = (try_join_all(reads).boxed(), target.write_all(self.packer.take()).boxed());
         let (read, ()): (Vec<Bytes>, ()) = try_join(reading, writing).await?;
-        let mut read = read.into_iter();
+        let mut at = 0;
         for step in steps {
             match step {
                 Change::Write(record) => self.packer.record(record),
                 Change::Read { id, span, old } => {
-                    self.packer.data(id, &span, old, &read.next().expect("every span was read"));
+                    at += usize::from(wanted[at].0 != id || wanted[at].1.range.end() < span.range.end());
+                    let from = (span.range.offset - wanted[at].1.range.offset) as usize;
+                    self.packer.data(id, &span, old, &read[at][from..][..span.range.len as usize]);
                 }
             }
         }

@@ -77,6 +77,12 @@ impl FileTier {
         format!("file://{}", name::join(&self.root.to_string_lossy(), key))
     }
 
+    /// The URL of `key` without the symlinks that lead to the tier's root.
+    pub async fn real_url(self: Arc<Self>, key: &str) -> Result<String, TierError> {
+        let root = self.block("", |tier| Ok(tier.root.canonicalize().unwrap_or_else(|_| tier.root.clone()))).await?;
+        Ok(Self { root, user: None, writer: None }.url(key))
+    }
+
     /// Converts an I/O error on `key` to the error that movers report.
     fn explain(&self, key: &str, error: &io::Error) -> TierError {
         let (url, reason) = (self.url(key), error.to_string());

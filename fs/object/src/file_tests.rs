@@ -249,6 +249,28 @@ async fn modes_are_kept_and_an_open_directory_does_not_publish_a_private_file() 
     assert_eq!(found, [0o755, 0o700, 0o750, 0o775]);
     put_as(&tier, "a/secret", None, modes(0o644, &[0o700])).await.unwrap();
     assert_eq!((mode_of(&dir.path().join("a")), mode_of(&dir.path().join("a/secret"))), (0o755, 0o600));
+    put_as(&tier, "a/names/f", None, modes(0o644, &[0o700, 0o755])).await.unwrap();
+    assert_eq!(mode_of(&dir.path().join("a/names")), 0o700);
+}
+
+#[tokio::test]
+async fn only_a_default_acl_or_set_group_id_shares_new_entries() {
+    let (dir, tier) = tier();
+    let shared = async |key| tier.directory().unwrap().shared_bits(key).await.unwrap();
+    put(&tier, "open/f", "x", PutMode::Create).await.unwrap();
+    chmod(dir.path(), 0o2777);
+    assert_eq!([shared("new/below").await, shared("open/new").await, shared("open/f").await], [0o070, 0, 0]);
+    let set = std::process::Command::new("setfacl").args(["-dm", "g::-,u:7:rx,o::r"]).arg(dir.path()).status();
+    assert!(set.unwrap().success());
+    assert_eq!(shared("").await, 0o054);
+}
+
+#[tokio::test]
+async fn a_tier_behind_a_symlink_has_the_real_urls_of_its_target() {
+    let (dir, tier) = tier();
+    symlink(".", dir.path().join("alias")).unwrap();
+    let alias = Arc::new(FileTier::open(dir.path().join("alias").to_str().unwrap()).unwrap());
+    assert_eq!(alias.real_url("a/b").await, tier.directory().unwrap().real_url("a/b").await);
 }
 
 #[tokio::test]

@@ -13,12 +13,40 @@ const SET_ASIDE: &str = ".earlier";
 /// Maximum number of names to try for a manifest, marker or version.
 const NAMES_MAX: u32 = 100;
 
+/// Whether a file is a log, which a job that runs again starts over.
+pub fn is_log(path: &str) -> bool {
+    [".log", ".out", ".err"].iter().any(|suffix| path.ends_with(suffix))
+}
+
 /// The attribute of a file whose writer has died with it open, and of the clone of a file that was being written.
 pub const ABANDONED: &str = "user.forebay.abandoned";
 
 /// The value with which [`ABANDONED`] is in force: the modification time, so that any later write voids it.
 pub fn abandoned_value(file: &Attr) -> String {
     format!("{}.{:09}", file.mtime.secs, file.mtime.nanos)
+}
+
+/// The attribute of a file whose writer has closed it and ended right afterwards, as one does that dies of an exception.
+pub const DOUBTED: &str = "user.forebay.doubted";
+
+/// How the writer of a [`DOUBTED`] file has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Doubt {
+    /// With an error.
+    Failed,
+    /// Perhaps in a signal's handler, or with a status that is unknown.
+    Ended,
+}
+
+impl Doubt {
+    /// Parses the attribute's value, which any later write voids too.
+    pub fn of(value: &[u8], file: &Attr) -> Option<Self> {
+        match value.strip_prefix(abandoned_value(file).as_bytes())? {
+            b" failed" => Some(Self::Failed),
+            b" ended" => Some(Self::Ended),
+            _ => None,
+        }
+    }
 }
 
 /// An incremental hash of a file's contents.

@@ -166,7 +166,8 @@ pub struct Loading {
     reader: Reader,
     totals: (u64, u64),
     files: Vec<(FileId, (u16, Timestamp))>,
-    keys: Vec<String>,
+    /// The keys of its files in the source.
+    pub keys: Vec<String>,
     contents: Vec<(FileId, Contents)>,
     blocks: Vec<(String, String)>,
     links: Vec<SymlinkEntry>,

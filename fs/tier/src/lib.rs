@@ -6,7 +6,8 @@
 //! * [`origin`] tracks whether a file still equals its cold copy, and [`hold`] whether it is protected from eviction.
 //! * [`hashes`] and [`expected`] say what an imported object must contain.
 //! * [`export`], [`link`], [`manifest`] and [`pieces`] decide what an export reads and writes.
-//! * [`progress`], [`table`], [`backoff`] and [`refusal`] track tasks and their retries.
+//! * [`whole`] tells by its format whether a saved file is cut.
+//! * [`progress`] and [`table`] track tasks.
 //! * [`share`] divides a large task between hosts, and [`concurrency`] limits the requests to a store.
 //! * [`fence`] blocks tasks while a tier is being detached.
 //! * [`upload`] is the format of uploaded snapshots.
@@ -17,7 +18,6 @@
 //! * A part lists exactly the extents that must still be there when it is exchanged. Small ones need not be adjacent.
 #![forbid(unsafe_code)]
 
-pub mod backoff;
 pub mod clash;
 pub mod concurrency;
 pub mod evict;
@@ -38,8 +38,8 @@ pub mod pieces;
 pub mod pin;
 pub mod progress;
 pub mod recall;
-pub mod refusal;
 pub mod secrets;
 pub mod share;
 pub mod table;
 pub mod upload;
+pub mod whole;

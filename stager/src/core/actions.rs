@@ -27,12 +27,13 @@ pub(crate) fn action_of(
     Some(match slot {
         Slot::Script | Slot::Split | Slot::Import(_) | Slot::Recall(_) => return None,
         Slot::Probe(index) => {
-            let InputRecord { uri, include, exclude, .. } = record.inputs.get(index as usize)?.clone();
-            Action::Probe { uri, uid, gid, write: false, include, exclude }
+            let InputRecord { uri, include, exclude, damaged_generation, .. } =
+                record.inputs.get(index as usize)?.clone();
+            Action::Probe { uri, uid, gid, write: false, damaged: damaged_generation, include, exclude }
         }
         Slot::ProbeOut(index) => {
             let OutputRecord { uri, include, exclude, .. } = record.outputs.get(index as usize)?.clone();
-            Action::Probe { uri, uid, gid, write: true, include, exclude }
+            Action::Probe { uri, uid, gid, write: true, damaged: None, include, exclude }
         }
         Slot::Dataset(index) => {
             let input = record.inputs.get(index as usize)?;
@@ -163,18 +164,19 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         }
         line => format!("{} out {}", record.key, line.flatten().unwrap_or(index)),
     };
-    // Size alone does not prove the save of a program that has died, so it must not displace the last good one.
+    // No marker proves the save of a program that has died, so it must not displace the last good one.
     let is_unproven = record.rest(output).is_some_and(|rest| rest.occasion == Occasion::Ended && rest.marker.is_none());
     // A program that has succeeded may have added results since its last marker.
     let (marker, last_of) = match record.rest(output) {
-        Some(rest) if rest.occasion == Occasion::Success => {
-            (None, record.restore(output).map(|of| Restore { rest, ..of }))
+        Some(rest) if matches!(rest.occasion, Occasion::Success | Occasion::Ended) => {
+            let marker = rest.marker.clone().filter(|_| rest.occasion == Occasion::Ended);
+            (marker, record.restore(output).map(|of| Restore { rest, ..of }))
         }
         rest => (rest.and_then(|rest| rest.marker), None),
     };
     let meets_copy =
         record.outputs.iter().any(|it| it.copy.is_some() && super::datasets::overlap(&it.uri, &output.uri));
-    // By this the mover knows that a file which has shrunk must not replace its copy.
+    // By this the mover knows that a file which may be cut must not replace its copy.
     let has_failed = meets_copy && output.copy.is_none() && record.stage_out.failed_round == Some(record.round);
     let outcome = if has_failed { ", unsuccessful" } else { "" };
     Some(Work::Export(Box::new(Export {

@@ -305,6 +305,8 @@ pub enum Action {
         gid: u32,
         /// True for a destination, false for a source.
         write: bool,
+        /// `gen-newest` stands for a generation before this one.
+        damaged: Option<u64>,
         /// Globs of the files to include.
         include: Vec<String>,
         /// Globs of the files to exclude.
@@ -506,6 +508,9 @@ pub struct Probed {
     /// The snapshot that the source is in. `prefix` is then the path below its root.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<InputSnapshot>,
+    /// Of the damaged generations that `gen-newest` has skipped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<Problem>,
 }
 
 /// Why an effect failed. Its fault class decides whether it is retried or left to the user.

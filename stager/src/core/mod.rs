@@ -46,7 +46,8 @@ pub use record::{InputRecord, NodeRecord, OutputRecord, OutputState, RECORD_VERS
 pub use slurm::priorities::Priorities;
 pub use slurm::slurm_job::{Ending, SlurmJob, SlurmState};
 pub use stages::checkpoints::{
-    CHECKPOINTS, CheckpointRecord, NOT_AT_REST, OLD_MARKER, START, UNSAVED, place_name, split_newest,
+    CHECKPOINTS, CheckpointRecord, DAMAGED, DAMAGED_OBJECT, NOT_AT_REST, OLD_MARKER, START, UNSAVED, place_name,
+    split_newest,
 };
 pub use stages::confirmation::Confirmation;
 pub use stages::copies::{CloneState, CopyRecord, CopyStatus};

@@ -68,6 +68,9 @@ pub struct InputRecord {
     /// The source as it was written, while `uri` has a number in place of its `gen-newest`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unpinned_uri: Option<String>,
+    /// A generation whose staging has found damage. `gen-newest` stands for an older one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damaged_generation: Option<u64>,
     /// Globs of the files to include.
     pub include: Vec<String>,
     /// Globs of the files to exclude.

@@ -506,6 +506,7 @@ impl World {
             pin: self.tier.pin.clone(),
             left_out: Vec::new(),
             snapshot: None,
+            warnings: Vec::new(),
         }))
     }
 

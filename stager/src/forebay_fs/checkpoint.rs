@@ -2,27 +2,26 @@
 //! attempt has left. Also keeps the path at which all jobs of a run find that directory.
 
 use std::collections::{BTreeSet, HashSet};
-use std::time::Duration;
 
 use forebay_client::{ClientError, wall_clock};
 use forebay_control::view::JOBS;
+use forebay_tier::export::Doubt;
 use forebay_tier::import::Selection;
 use forebay_tier::name;
-use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
+use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, Timestamp};
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::{TierError, TierUser};
 use tokio::time::Instant;
 
 use super::ROOT;
 use super::calls::Calls;
+use super::rest::{QUIET, marks_directory};
 use super::survey::Survey;
 use super::trees::cred_of;
 use crate::core::{CHECKPOINTS, Occasion, OutputFiles, Rest, Restore, place_name};
 use crate::fs::{Placement, hot_name};
 use crate::saves::{Context, Defect, OnlyFile, Unfinished, Verdict, judge};
 
-/// Plain files must not change for this long, because a program may close one and open it again.
-const QUIET: Duration = Duration::from_secs(2);
 /// The places of a user that each restore looks at, to remove those whose views are gone.
 const PRUNED_AT_ONCE: u32 = 32;
 
@@ -54,6 +53,11 @@ impl Subject<'_> {
         marker.iter().for_each(|marker| survey.add_markers(marker));
         let published_at = self.hot.map(|hot| hot.btime);
         let asked_at = published_at.filter(|_| *has_asked);
+        let mut started_at = Timestamp::default();
+        if survey.entries.iter().any(|it| it.doubt == Some(Doubt::Ended)) {
+            let view = fs.parent_of(fs.parent_of(self.clones).await?).await?;
+            started_at = marks_directory(fs, view, &self.rest.marks).await?.map_or(started_at, |dir| dir.btime);
+        }
         let key = format!("trusted.forebay-only-{}", place_name(&self.rest.uri));
         let known: Option<OnlyFile> = match fs.getxattr(&ROOT, self.clones, key.as_bytes()).await {
             Err(ClientError::Posix(Errno::NoData)) => None,
@@ -62,7 +66,7 @@ impl Subject<'_> {
         let (marker, only_file) = (marker.as_deref(), known.as_ref());
         let verdict = judge(
             &survey.entries,
-            Context { occasion: *occasion, marker, now: wall_clock(), asked_at, published_at, only_file },
+            Context { occasion: *occasion, marker, now: wall_clock(), asked_at, published_at, started_at, only_file },
         );
         if verdict.only_file != known {
             let json = serde_json::to_vec(&verdict.only_file).unwrap_or_default();
@@ -109,6 +113,12 @@ impl<'a> Plan<'a> {
             return Ok(Err(reason.to_owned()));
         }
         if survey.files == 0 || !(is_vouched_for || subject.has_news(&survey, verdict.whole.iter().copied())) {
+            let is_last = rest.occasion == Occasion::Ended && subject.has_news(&survey, 0..survey.entries.len());
+            let is_withheld =
+                |it: &&Unfinished| it.defect == Defect::Interrupted || (is_last && it.defect != Defect::Cut);
+            if let Some(save) = verdict.unfinished.iter().find(is_withheld) {
+                return Ok(Err(save.reason.clone()));
+            }
             let what = if survey.files == 0 { "a file" } else { "a new save" };
             return Err(TierError::NoOutput { path: format!("{what} in {}", files.path.replacen('/', ":", 1)) }.into());
         }

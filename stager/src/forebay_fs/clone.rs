@@ -5,10 +5,11 @@
 //! so patterns and links have the same effect.
 
 mod cloner;
+mod state;
 
 use std::time::Duration;
 
-use forebay_client::ClientError;
+use forebay_client::{ClientError, Listing, unless_gone};
 use forebay_control::view::{CONTROL, JOBS};
 use forebay_tier::import::Selection;
 use forebay_types::{Cred, Errno, FileKind, InodeId};
@@ -18,6 +19,7 @@ use forebay_wire::view_path::{Resolver, Target, Trail};
 
 pub(super) use self::cloner::Cloner;
 use self::cloner::{Place, not_copyable};
+use self::state::State;
 use super::ROOT;
 use super::calls::{Calls, dataset_path};
 use super::checkpoint::Plan;
@@ -36,12 +38,12 @@ impl Calls {
     /// Removes the clones of published generations. Returns whether there were any.
     async fn remove_hot_copies(&self, view: &str) -> Result<bool, ClientError> {
         let clones = self.clones_of(view).await?.1;
-        let mut names = super::rest::Names::of(clones).next(&self.fs, &ROOT).await?.unwrap_or_default();
-        names.retain(|name| name.starts_with(b"hot-"));
-        for name in &names {
-            self.remove_tree(clones, &String::from_utf8_lossy(name)).await?;
+        let (mut copies, _) = unless_gone(self.fs.tree().read(Listing::names(clones)).await)?.unwrap_or_default();
+        copies.retain(|entry| entry.name.starts_with(b"hot-"));
+        for copy in &copies {
+            self.remove_tree(clones, &String::from_utf8_lossy(&copy.name)).await?;
         }
-        Ok(!names.is_empty())
+        Ok(!copies.is_empty())
     }
 
     /// Returns a view, and the directory of its clones.
@@ -162,8 +164,17 @@ async fn output(
             Err(reason) => return Ok(Err(reason)),
         }
     }
+    // A checkpoint's plan makes its own comparison.
+    let before = if plan.is_none() { Some(State::of(cloner.fs, root, files).await?) } else { None };
     let cloned = cloner.linked_trees((view, &files.view_path), Place { trail, path: String::new() }).await;
     if cloned.is_ok() {
+        if let Some(before) = before
+            && let Some([one, other]) = before.mixed_with(&State::of(cloner.fs, root, files).await?, rest.is_some())
+        {
+            let reason =
+                format!("would mix two states: {one:?} and {other:?} changed while it was cloned (see exclude=)");
+            return Err(not_copyable(named, &reason));
+        }
         // A node that has died in an earlier attempt must not keep this one from delivering.
         let mut sessions = super::rest::sessions_of(cloner.fs, job_view, marks).await?;
         if files.workspaces.is_some() {
@@ -174,6 +185,7 @@ async fn output(
             // The clone lacks what the node has sent meanwhile.
             return Err(Errno::Again.into());
         }
+        cloner.judge_young_files().await?;
     }
     if let Some(rest) = rest
         && let Some(reason) = silence(calls, job_view, rest).await?

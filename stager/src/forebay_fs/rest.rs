@@ -1,14 +1,16 @@
 //! Finds out who may still be writing a job's files.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_client::{ClientError, Filesystem};
+use forebay_client::{ClientError, Filesystem, unless_gone};
 use forebay_control::view::{CONTROL, JOBS};
-use forebay_tier::export::{ABANDONED, abandoned_value};
+use forebay_tier::export::{ABANDONED, DOUBTED, Doubt, abandoned_value};
 use forebay_tier::import::Selection;
 use forebay_tier::name;
-use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, SessionId, ShardId};
+use forebay_tier::whole::{self, Sample, Shown};
+use forebay_types::{Attr, Errno, FileKind, InodeId, SessionId, ShardId};
 use forebay_wire::level::Level;
 use forebay_wire::meta::{FsckRead, FsckReply};
 
@@ -17,38 +19,10 @@ use super::calls::Calls;
 use super::survey::Survey;
 use crate::core::OutputFiles;
 
-/// Directory entries per request.
-const PAGE: u32 = 1024;
 /// A mount renews its session every 10 s. After this long it has missed a renewal.
 const SILENT_MS: u64 = 15_000;
-
-/// The names in a directory, a page at a time. One that has been removed has none.
-pub(super) struct Names {
-    dir: InodeId,
-    after: Option<u64>,
-}
-
-impl Names {
-    pub fn of(dir: InodeId) -> Self {
-        Self { dir, after: Some(0) }
-    }
-
-    pub async fn next(&mut self, fs: &Filesystem, user: &Cred) -> Result<Option<Vec<Bytes>>, ClientError> {
-        let Some(after) = self.after else { return Ok(None) };
-        let Some((entries, is_last)) = unless_gone(fs.readdir(user, self.dir, after, PAGE, false).await)? else {
-            return Ok(None);
-        };
-        self.after = entries.last().filter(|_| !is_last).map(|entry| entry.cookie);
-        Ok(Some(entries.into_iter().map(|it| it.name).filter(|it| it != "." && it != "..").collect()))
-    }
-}
-
-pub(super) fn unless_gone<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
-    match result {
-        Err(ClientError::Posix(Errno::NoEntry | Errno::Stale)) => Ok(None),
-        result => result.map(Some),
-    }
-}
+/// A program may close a file and open it again within this time, or die and have its node mark the file.
+pub(super) const QUIET: Duration = Duration::from_secs(2);
 
 /// Those of a shard's files that any node has open for writing.
 pub(super) async fn being_written(
@@ -62,23 +36,51 @@ pub(super) async fn being_written(
     }
 }
 
-pub(super) async fn is_abandoned(fs: &Filesystem, attr: &Attr) -> Result<bool, ClientError> {
-    if !attr.xattrs || attr.kind != FileKind::Regular {
-        return Ok(false);
+/// The value of a file's attribute, which is empty if it lacks that or is gone.
+async fn attribute(fs: &Filesystem, file: &Attr, name: &str) -> Result<Bytes, ClientError> {
+    if !file.xattrs || file.kind != FileKind::Regular {
+        return Ok(Bytes::new());
     }
-    match unless_gone(fs.getxattr(&ROOT, attr.ino, ABANDONED.as_bytes()).await) {
-        Err(ClientError::Posix(Errno::NoData)) => Ok(false),
-        value => Ok(value?.is_some_and(|at| at == abandoned_value(attr))),
+    match unless_gone(fs.getxattr(&ROOT, file.ino, name.as_bytes()).await) {
+        Err(ClientError::Posix(Errno::NoData)) => Ok(Bytes::new()),
+        value => value.map(Option::unwrap_or_default),
     }
+}
+
+pub(super) async fn is_abandoned(fs: &Filesystem, file: &Attr) -> Result<bool, ClientError> {
+    Ok(attribute(fs, file, ABANDONED).await? == abandoned_value(file))
+}
+
+/// Whether a file's writer has ended right after closing it, and what its format shows. `contents` is the file or its clone.
+pub(super) async fn evidence(
+    fs: &Filesystem,
+    path: &str,
+    file: &Attr,
+    contents: InodeId,
+) -> Result<(Option<Doubt>, Shown), ClientError> {
+    let doubt = Doubt::of(&attribute(fs, file, DOUBTED).await?, file);
+    let named = whole::tail_bytes(path).filter(|_| file.cold_bytes == 0);
+    let Some(tail_bytes) = doubt.map(|_| whole::TAIL_BYTES).or(named) else { return Ok((None, Shown::Nothing)) };
+    let tail = fs.read(contents, file.size.saturating_sub(tail_bytes.into()), tail_bytes).await?;
+    let head = fs.read(contents, 0, whole::head_bytes(&tail)).await?;
+    Ok((doubt, Sample { head: &head, tail: &tail, size_bytes: file.size }.judge()))
+}
+
+/// The directory with the marks of an attempt, which is as old as the attempt.
+pub(super) async fn marks_directory(fs: &Filesystem, view: InodeId, marks: &str) -> Result<Option<Attr>, ClientError> {
+    let mut dir = None::<Attr>;
+    for name in [CONTROL, "nodes", marks] {
+        dir = unless_gone(fs.lookup(&ROOT, dir.map_or(view, |dir| dir.ino), name.as_bytes()).await)?;
+        if dir.is_none() {
+            break;
+        }
+    }
+    Ok(dir)
 }
 
 /// The marks of an attempt, each with its node.
 async fn marks_of(fs: &Filesystem, view: InodeId, marks: &str) -> Result<Vec<(String, String)>, ClientError> {
-    let mut dir = view;
-    for name in [CONTROL, "nodes", marks] {
-        let Some(found) = unless_gone(fs.lookup(&ROOT, dir, name.as_bytes()).await)? else { return Ok(Vec::new()) };
-        dir = found.ino;
-    }
+    let Some(Attr { ino: dir, .. }) = marks_directory(fs, view, marks).await? else { return Ok(Vec::new()) };
     let entries = fs.list(&ROOT, dir).await?;
     let found = entries.iter().filter_map(|entry| std::str::from_utf8(&entry.name).ok()?.rsplit_once('.'));
     Ok(found.map(|(node, mark)| (node.to_owned(), mark.to_owned())).collect())
@@ -158,13 +160,7 @@ pub(super) async fn silent_node(fs: &Filesystem, view: InodeId, marks: &str) -> 
 
 /// Whether a file ends before a write that has found no space.
 pub(super) async fn is_cut(fs: &Filesystem, file: &Attr) -> Result<bool, ClientError> {
-    if !file.xattrs {
-        return Ok(false);
-    }
-    let value = match fs.getxattr(&ROOT, file.ino, forebay_wire::xattr::CUT.as_bytes()).await {
-        Err(ClientError::Posix(Errno::NoData)) => return Ok(false),
-        value => value?,
-    };
+    let value = attribute(fs, file, forebay_wire::xattr::CUT).await?;
     let value = String::from_utf8_lossy(&value);
     Ok(value.split_once(' ').is_some_and(|(end, truncations)| {
         end.parse().is_ok_and(|end: u64| file.size < end) && truncations.parse() == Ok(file.truncations)

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use forebay_client::{ClientError, Filesystem};
+use forebay_client::{ClientError, Filesystem, Listing, unless_gone};
+use forebay_tier::export::Doubt;
 use forebay_tier::import::Selection;
+use forebay_tier::whole::Shown;
 use forebay_tier::{link, name};
 use forebay_types::{Attr, Cred, FileKind, InodeId};
+use forebay_wire::meta::DirEntry;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::ROOT;
-use super::rest::{Names, being_written, is_abandoned, is_cut, unless_gone};
-use crate::saves::torch::{self, End};
+use super::rest::{being_written, evidence, is_abandoned, is_cut};
 use crate::saves::{Entry, Flaw};
 
 /// Lookups at a time.
@@ -44,9 +45,9 @@ impl Survey {
         survey.add(String::new(), 0, fs.getattr(root).await?);
         while let Some(parent) = pending.pop() {
             let (dir, above) = (survey.attrs[parent].ino, survey.entries[parent].path.clone());
-            let mut names = Names::of(dir);
-            while let Some(page) = names.next(fs, user).await? {
-                let look = |name: Bytes| async move {
+            let mut pages = fs.tree().as_user(user).pages(Listing::names(dir));
+            while let Some(page) = unless_gone(pages.try_next().await)?.flatten() {
+                let look = |DirEntry { name, .. }| async move {
                     Ok::<_, ClientError>(unless_gone(fs.lookup(user, dir, &name).await)?.map(|attr| (name, attr)))
                 };
                 let found: Vec<_> = stream::iter(page).map(look).buffered(CONCURRENCY).try_collect().await?;
@@ -91,6 +92,7 @@ impl Survey {
             mtime,
             ctime,
             is_rewritten,
+            is_rewritten_twice: attr.truncations > 1,
             size_bytes,
             ..Entry::default()
         });
@@ -123,18 +125,15 @@ async fn flaw_of(fs: &Filesystem, entry: &mut Entry, file: &Attr) -> Result<Opti
     if is_cut(fs, file).await? || fs.is_incomplete(file).await? {
         return Ok(Some(Flaw::Short));
     }
-    // A program that fails in a save closes its file like one that succeeds.
-    if torch::SUFFIXES.iter().any(|suffix| entry.path.ends_with(suffix))
-        && fs.read(file.ino, 0, 4).await? == torch::START
-    {
-        let tail = fs.read(file.ino, file.size.saturating_sub(torch::TAIL_BYTES.into()), torch::TAIL_BYTES).await?;
-        let is_cut = match torch::end_of(&tail) {
-            End::Cut => true,
-            End::Whole => false,
-            End::Lacks { storage, head_bytes } => torch::needs(&fs.read(file.ino, 0, head_bytes).await?, storage),
-        };
-        entry.is_verified = !is_cut;
-        return Ok(is_cut.then_some(Flaw::Short));
+    let (doubt, shown) = evidence(fs, &entry.path, file, file.ino).await?;
+    (entry.doubt, entry.shown) = (if shown == Shown::Unended { Some(Doubt::Failed) } else { doubt }, shown);
+    if doubt.is_some() {
+        // The node's mark is no change by the program.
+        entry.ctime = entry.mtime;
     }
-    Ok(is_abandoned(fs, file).await?.then_some(Flaw::Abandoned))
+    Ok(match shown {
+        Shown::Cut => Some(Flaw::Short),
+        Shown::End => None,
+        Shown::Unended | Shown::Likely | Shown::Nothing => is_abandoned(fs, file).await?.then_some(Flaw::Abandoned),
+    })
 }

@@ -15,13 +15,13 @@ use forebay_wire::tier::{
 
 use super::{Performer, Stop, infra, tier_user};
 use crate::access::Use;
-use crate::core::{Answer, Export, OLD_MARKER, Restore, START, UNSAVED, dangling_link, split_newest, user_problem};
+use crate::core::{
+    Answer, DAMAGED, DAMAGED_OBJECT, Export, OLD_MARKER, Occasion, Restore, START, UNSAVED, dangling_link,
+    split_newest, user_problem,
+};
 use crate::fs::StagingDirection::{In, Out};
 use crate::fs::{CLONED_VIEW, FsError, Located, Placement, hot_name, problem_of};
 use crate::saves::{Defect, Unfinished};
-
-/// The code of an object that differs from the hash in its manifest.
-const DAMAGED_OBJECT: &str = "E-IN-DAMAGED";
 
 fn reading(error: FsError) -> Problem {
     problem_of(&error, In)
@@ -29,6 +29,11 @@ fn reading(error: FsError) -> Problem {
 
 fn writing(error: FsError) -> Problem {
     problem_of(&error, Out)
+}
+
+fn damaged(uri: &str, number: u64, damage: &str) -> Problem {
+    let text = format!("generation {number} of {uri} is damaged, and is not used: {damage}");
+    user_problem(DAMAGED, text, format!("see: forebay job generations {uri}"))
 }
 
 /// The job that has taken a generation.
@@ -100,7 +105,7 @@ impl Performer {
         Ok(Answer::Generation(Some(saved.clone()), warning.into_iter().chain(unsaved).collect()))
     }
 
-    /// Warns if the generation after a success lacks a step that may be the job's result.
+    /// Warns if the last generation lacks a step that may be the job's result.
     async fn unsaved_step(
         &self,
         view: &str,
@@ -109,19 +114,29 @@ impl Performer {
     ) -> Result<Option<Problem>, Problem> {
         let Some(of) = of else { return Ok(None) };
         let left = self.fs.trees().left_saves(view, of, user).await.map_err(writing)?;
-        let step = left.into_iter().flat_map(|it| it.unfinished).find(|it| it.defect == Defect::Unproven);
+        let expected = if of.rest.occasion == Occasion::Success { Defect::Unproven } else { Defect::Doubtful };
+        let step = left.into_iter().flat_map(|it| it.unfinished).find(|it| it.defect <= expected);
         Ok(step.map(|Unfinished { path, reason, .. }| {
             let text = format!("the last generation lacks {path}, because {reason}");
             user_problem(UNSAVED, text, "if it is whole, copy it from the scratch")
         }))
     }
 
-    /// Replaces `gen-newest` in a source with the generation that it stands for.
-    pub async fn with_generation(&self, uri: &str, user: &TierUser) -> Result<String, Problem> {
-        let Some((place, below)) = split_newest(uri) else { return Ok(uri.to_owned()) };
-        let newest = self.generations(place, user).await?.into_iter().find(|it| it.damage.is_none());
+    /// Replaces `gen-newest` in a source with the generation that it stands for. Warns of the newer ones, which are damaged.
+    pub async fn with_generation(
+        &self,
+        uri: &str,
+        found_damaged: Option<u64>,
+        user: &TierUser,
+    ) -> Result<(String, Vec<Problem>), Problem> {
+        let Some((place, below)) = split_newest(uri) else { return Ok((uri.to_owned(), Vec::new())) };
+        let mut all = self.generations(place, user).await?;
+        for generation in all.iter_mut().filter(|it| found_damaged.is_some_and(|number| it.number >= number)) {
+            generation.damage.get_or_insert_with(|| format!("a file {}", Generation::DIFFERS));
+        }
+        let skipped: Vec<_> = all.iter().map_while(|it| Some(damaged(place, it.number, it.damage.as_ref()?))).collect();
         let none = || user_problem("E-CKPT-404", format!("{place} has no whole generation"), "wait for the first one");
-        Ok(Generation::prefix(place, newest.ok_or_else(none)?.number) + below)
+        Ok((Generation::prefix(place, all.get(skipped.len()).ok_or_else(none)?.number) + below, skipped))
     }
 
     /// Warns if a run starts from nothing although its place has files.
@@ -155,6 +170,8 @@ impl Performer {
         let mut moved = None;
         if let Some(left) = left {
             let mut saves = left.unfinished;
+            let interrupted = saves.iter().find(|it| it.defect == Defect::Interrupted);
+            let kept = interrupted.map(|it| user_problem(START, it.reason.clone(), "check that the job can load it"));
             saves.retain(|it| it.defect > Defect::Unproven);
             // A plain step that is in doubt has no copy in any generation.
             for step in saves.iter_mut().filter(|it| left.is_plain && !it.is_in_place && it.defect == Defect::Doubtful)
@@ -169,7 +186,7 @@ impl Performer {
                 if mended.is_none() {
                     trees.mend(None, to, &saves).await.map_err(reading)?;
                 }
-                warnings.extend(moved.take());
+                warnings.extend(moved.take().into_iter().chain(kept));
                 if let Some(save) = saves.first().filter(|_| left.whole.is_empty()) {
                     let text = format!("the job finds no whole save, because {}", save.reason);
                     warnings.push(user_problem(START, text, "check that it starts as you expect"));
@@ -226,19 +243,23 @@ impl Performer {
         }
     }
 
-    /// Finds what `from=URL` names: a place and its generations, or files that are no generation.
-    pub async fn origin(&self, origin: &str, user: &TierUser) -> Result<(String, Vec<Generation>), Problem> {
-        let origin = &self.with_generation(origin, user).await?;
-        let (above, last) = name::split(name::trim(origin));
+    /// Finds what `from=URL` names: a place and its generations, or files that are no generation. Also returns warnings.
+    pub async fn origin(
+        &self,
+        origin: &str,
+        user: &TierUser,
+    ) -> Result<(String, Vec<Generation>, Vec<Problem>), Problem> {
+        let (origin, skipped) = self.with_generation(origin, None, user).await?;
+        let (above, last) = name::split(name::trim(&origin));
         let number = last.strip_prefix("gen-").and_then(|number| number.parse().ok());
-        let place = if number.is_some() { above } else { origin };
+        let place = if number.is_some() { above } else { origin.as_str() };
         let mut candidates = self.generations(place, user).await?;
         candidates.retain(|it| number.is_none_or(|number| it.number == number));
         if candidates.is_empty() {
             number.map_or(Ok(()), |number| Err(no_generation(place, number)))?;
             self.probe(place, user.clone(), Default::default(), false).await?;
         }
-        Ok((place.to_owned(), candidates))
+        Ok((place.to_owned(), candidates, skipped))
     }
 
     /// Starts a run from its [origin](Self::origin). Returns the warnings.
@@ -249,10 +270,10 @@ impl Performer {
         to: Placement<'_>,
         stop: &Stop,
     ) -> Result<Vec<Problem>, Problem> {
-        let (place, candidates) = self.origin(origin, to.user).await?;
+        let (place, candidates, skipped) = self.origin(origin, to.user).await?;
         match self.restore_first(view, &place, candidates, (to, &[]), stop).await? {
-            (Some(_), warnings) => Ok(warnings),
-            (None, _) => self.copy_in(&place, to, stop).await.map(|()| Vec::new()),
+            (Some(_), warnings) => Ok([skipped, warnings].concat()),
+            (None, _) => self.copy_in(&place, to, stop).await.map(|()| skipped),
         }
     }
 
@@ -265,7 +286,7 @@ impl Performer {
         to: (Placement<'_>, &[Unfinished]),
         stop: &Stop,
     ) -> Result<(Option<Generation>, Vec<Problem>), Problem> {
-        let (mut warnings, list) = (Vec::new(), format!("forebay job generations {uri}"));
+        let mut warnings = Vec::new();
         for generation in candidates {
             let damage = match generation.damage.clone().filter(|damage| !damage.ends_with(Generation::DIFFERS)) {
                 Some(damage) => damage,
@@ -276,8 +297,7 @@ impl Performer {
                     restored => return restored.map(|()| (Some(generation), warnings)),
                 },
             };
-            let text = format!("generation {} of {uri} is damaged, and is not used: {damage}", generation.number);
-            warnings.push(user_problem("W-CKPT-DAMAGED", text, format!("see: {list}")));
+            warnings.push(damaged(uri, generation.number, &damage));
         }
         // Starting afresh would soon delete what might be repaired.
         let remedy = "repair it, or submit the job with another from= or from=none";

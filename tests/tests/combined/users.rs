@@ -164,6 +164,11 @@ chmod 600 $M/tree/listed/file
 setfacl -m u:bob:rwx $M/tree/listed $M/tree/listed/file
 fb fs export demo /tree file://$COLD/out/
 test "$(stat -c %a $COLD/out/{private,listed,listed/file} | xargs)" = "700 700 600"
+mkdir $M/tree/private/open; touch $M/tree/private/open/file
+fb fs export demo /tree/private/open file://$COLD/behind/; fb fs export demo /tree/private/open/file file://$COLD/single
+test "$(stat -c %a $COLD/{out,behind,single} | xargs)" = "755 700 600"
+install -d -m 2770 -g bob $M/team{,/d}; touch $M/team/d/file; fb fs export demo /team file://$COLD/team/
+test "$(stat -c %a:%G $COLD/team{,/d} | xargs)" = "770:bob 770:bob"
 "#,
     );
 }

@@ -12,7 +12,7 @@ use forebay_tier::expected::Expected;
 use forebay_types::{Attr, ByteRange, Errno, Extent, FsId, InodeId, Location, ObjectRef, TierId, limits};
 use forebay_wire::access::site_tier;
 use forebay_wire::tier::TierError;
-use futures::future::FutureExt;
+use futures::future::{FutureExt, TryFutureExt};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 
 use super::session::OwnSession;
@@ -223,11 +223,19 @@ impl<'a> NewObject<'a> {
         let object = write_verified(&tier, object, &keys, data).await?;
         let new = Self { tier, object, writer, session };
         // The tier's filesystem may have been unmounted before the write began.
-        if let Err(error) = identity::ensure(&work.stores, tier_id).await {
+        if let Err(error) = new.need_filesystem().and_then(|()| identity::ensure(&work.stores, tier_id)).boxed().await {
             new.discard().await;
             return Err(error);
         }
         Ok(new)
+    }
+
+    /// Fails if the filesystem's deletion has begun. Its last collection may have listed the tier without this object.
+    async fn need_filesystem(&self) -> Result<(), TierError> {
+        let id = self.writer.id();
+        let map = self.writer.cluster().current_map().await.map_err(|error| error::filesystem("", error))?;
+        let exists = map.filesystems.iter().any(|fs| fs.id == id && !fs.is_being_deleted());
+        if exists { Ok(()) } else { Err(TierError::Invalid { reason: format!("filesystem {id} has been deleted") }) }
     }
 
     /// Points a part of a file at the object's data from `offset` on. Returns `None` if the file's extents have changed.

@@ -3,9 +3,11 @@
 //! Logs are never finished while their job runs, and must still be delivered. So such a file may go to a free key, extend
 //! the object that is there, or replace one that was unfinished too.
 
+use bytes::Bytes;
 use forebay_object::same_etag;
-use forebay_tier::export::{ABANDONED, abandoned_value};
+use forebay_tier::export::{ABANDONED, DOUBTED, Doubt, abandoned_value, is_log};
 use forebay_tier::manifest::Manifest;
+use forebay_tier::whole::{self, Sample, Shown};
 use forebay_types::{Attr, Cred, Errno};
 use forebay_wire::tier::TierError;
 
@@ -13,38 +15,61 @@ use super::upload::digest_of_start;
 use super::{Export, digest_of};
 use crate::lock;
 
-/// A job that runs again starts these over.
-const LOG_SUFFIXES: [&str; 3] = [".log", ".out", ".err"];
 /// Ends the stager's label for the last output of a job that has failed, or was killed or requeued.
 const UNSUCCESSFUL: &str = ", unsuccessful";
 /// The sizes of whole saves differ by a few digits.
 const SIZE_NOISE_BYTES: u64 = 64;
+const OPEN: &str = "is being written or its writer has died in or right after it, and it would replace a whole copy ('touch' accepts a closed file)";
+const IN_DOUBT: &str = "may be cut short, and its job has not succeeded ('forebay job retry' accepts it)";
 
 impl Export<'_> {
-    /// Fails if a job that has not succeeded would replace its own copy of a file with a smaller one. A program that dies in a
-    /// save often closes its file.
-    pub(super) fn check_size(&self, shown: &str, file: &Attr, copied_bytes: Option<&u64>) -> Result<(), TierError> {
-        let has_shrunk =
-            |before: &u64| before.saturating_sub(file.size) > SIZE_NOISE_BYTES || (file.size == 0 && *before > 0);
-        let is_log = LOG_SUFFIXES.iter().any(|suffix| shown.ends_with(suffix));
-        if !self.to.label.ends_with(UNSUCCESSFUL) || is_log || !copied_bytes.is_some_and(has_shrunk) {
-            return Ok(());
+    /// Why a file may be unfinished. `copied_bytes` is the size of its job's last copy of it.
+    pub(super) async fn flaw(
+        &self,
+        shown: &str,
+        file: &Attr,
+        copied_bytes: Option<u64>,
+    ) -> Result<Option<&'static str>, TierError> {
+        let is_open = self.mark_of(shown, file, ABANDONED).await? == abandoned_value(file);
+        if !self.to.label.ends_with(UNSUCCESSFUL) || copied_bytes == Some(file.size) {
+            return Ok(is_open.then_some(OPEN));
         }
-        let reason = "is smaller than its last copy, and its job has not succeeded ('forebay job retry' accepts it)";
-        Err(TierError::NotCopyable { path: shown.to_owned(), reason: reason.to_owned() })
+        let (ino, size_bytes, before) = (file.ino, file.size, copied_bytes.unwrap_or(0));
+        // Nodes follow the writers only of outputs with `every=`.
+        let is_doubted = copied_bytes.is_some()
+            && (before.saturating_sub(size_bytes) > SIZE_NOISE_BYTES
+                || size_bytes == 0
+                || Doubt::of(&self.mark_of(shown, file, DOUBTED).await?, file).is_some());
+        let named = whole::tail_bytes(shown).filter(|_| file.cold_bytes == 0);
+        let Some(tail_bytes) = is_doubted.then_some(whole::TAIL_BYTES).or(named) else {
+            return Ok(is_open.then_some(OPEN));
+        };
+        let format = self.work.retry_on_fs(shown, |fs| async move {
+            let tail = fs.read(ino, size_bytes.saturating_sub(tail_bytes.into()), tail_bytes).await?;
+            let head = fs.read(ino, 0, whole::head_bytes(&tail)).await?;
+            Ok(Sample { head: &head, tail: &tail, size_bytes }.judge())
+        });
+        match Box::pin(format).await? {
+            // Not even a free key gets it.
+            Shown::Cut | Shown::Unended => Err(TierError::NotCopyable { path: shown.into(), reason: IN_DOUBT.into() }),
+            _ if is_open => Ok(Some(OPEN)),
+            Shown::End => Ok(None),
+            Shown::Likely if size_bytes >= before - before / 16 => Ok(None),
+            _ => Ok(is_doubted.then_some(IN_DOUBT)),
+        }
     }
 
-    /// Whether the file's writer has not finished it.
-    pub(super) async fn is_open(&self, shown: &str, file: &Attr) -> Result<bool, TierError> {
+    /// The value of an attribute, which is empty if the file lacks it.
+    async fn mark_of(&self, shown: &str, file: &Attr, name: &'static str) -> Result<Bytes, TierError> {
         if !file.xattrs {
-            return Ok(false);
+            return Ok(Bytes::new());
         }
         let ino = file.ino;
         let read =
-            self.work.retry_on_fs(shown, |fs| async move { fs.getxattr(&Cred::ROOT, ino, ABANDONED.as_bytes()).await });
+            self.work.retry_on_fs(shown, |fs| async move { fs.getxattr(&Cred::ROOT, ino, name.as_bytes()).await });
         match read.await {
-            Err(TierError::Filesystem { errno: Errno::NoData, .. }) => Ok(false),
-            value => Ok(value? == abandoned_value(file)),
+            Err(TierError::Filesystem { errno: Errno::NoData, .. }) => Ok(Bytes::new()),
+            value => value,
         }
     }
 
@@ -53,7 +78,7 @@ impl Export<'_> {
         &self,
         key: &str,
         shown: &str,
-        file: &Attr,
+        (file, reason): (&Attr, &str),
         old: Option<&Manifest>,
     ) -> Result<(), TierError> {
         let list_as_open = || {
@@ -67,7 +92,7 @@ impl Export<'_> {
         let entry =
             old.iter().flat_map(|it| &it.files).find(|it| it.path == shown && same_etag(&it.etag, &object.etag));
         let was_open = entry.is_some() && old.iter().flat_map(|it| &it.open).any(|path| path == shown);
-        if was_open || object.size_bytes == 0 || LOG_SUFFIXES.iter().any(|suffix| shown.ends_with(suffix)) {
+        if was_open || object.size_bytes == 0 || is_log(shown) {
             return list_as_open();
         }
         if object.size_bytes <= file.size {
@@ -80,7 +105,6 @@ impl Export<'_> {
                 return Ok(());
             }
         }
-        let reason = "is being written or its writer has died, and it would replace a whole copy ('touch' accepts a closed file)";
         Err(TierError::NotCopyable { path: shown.to_owned(), reason: reason.to_owned() })
     }
 }

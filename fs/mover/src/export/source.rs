@@ -63,6 +63,8 @@ pub(super) struct Survey {
     pub inodes: Vec<InodeId>,
     /// Their paths, with a final `/`.
     pub directories: Vec<String>,
+    /// The path, the group and the mode of each directory whose copy keeps its group.
+    pub groups: Vec<(String, u32, u16)>,
     /// The size of the largest file; `None` without files.
     pub largest_bytes: Option<u64>,
     /// The permission bits of those who may list every directory.
@@ -92,6 +94,7 @@ impl Tree {
 }
 
 /// The entries of an export.
+#[derive(Clone)]
 pub(crate) struct Source<'a> {
     work: &'a Work,
     cred: Cred,
@@ -179,11 +182,50 @@ impl<'a> Source<'a> {
         let Some(&(_, ino)) = trail.last() else { return Err(not_copyable(&shown, "leads above the job's scratch")) };
         let mut source = Self::at(work, cred, ino).await?.of_data(&shown)?;
         if trail.len() == 1 {
-            // A scratch directory is always 0700, which says nothing about who may read the results.
+            // The mode of a scratch or a workspace is not its user's choice, so only `as_reachable` applies it.
             (source.root.attr.mode, source.root.attr.gid) = (0o755, source.cred.gid);
         }
         (source.root.trail, source.view) = (trail, Some(view));
         Ok(source)
+    }
+
+    /// Takes from the root's mode the bits of the users whom the directories above it keep out, except the `shared`
+    /// ones. A copy in a directory tier lacks those directories. `path` is the root's, if it is absolute.
+    pub async fn as_reachable(&self, path: &str, shared: u16) -> Result<Self, TierError> {
+        let (work, root) = (self.work, self.root.attr);
+        let mut next = match self.root.trail.as_slice() {
+            _ if root.kind == FileKind::Directory => Some(root.ino),
+            [.., (_, dir), _] => Some(*dir),
+            _ if path.starts_with('/') => {
+                let find = |fs: Filesystem| async move { fs.resolve(&Cred::ROOT, name::split(path).0).await };
+                Some(work.retry_on_fs(path, find).await?.ino)
+            }
+            _ => None,
+        };
+        let mut reach = if next.is_some() { 0o077 } else { 0 };
+        while let Some(ino) = next.filter(|_| reach != 0) {
+            reach &= self.passing(ino, &root, path).await?;
+            let up = work.retry_on_fs(path, |fs: Filesystem| async move { fs.parent_of(ino).await }).await?;
+            next = (up != ino).then_some(up);
+        }
+        let mut source = self.clone();
+        source.root.attr.mode &= !0o077 | reach | shared;
+        Ok(source)
+    }
+
+    /// Returns the bits of a copy of `entry` whose users, its group and others, can pass through the directory `dir`.
+    async fn passing(&self, dir: InodeId, entry: &Attr, shown: &str) -> Result<u16, TierError> {
+        let dir = walk::root(self.work, dir).await?;
+        let mode = walk::copy_mode(self.work, &Cred::ROOT, shown, &dir).await?;
+        let group = if entry.kind == FileKind::Directory && self.cred.uid != 0 { self.cred.gid } else { entry.gid };
+        let mode = if dir.gid == group { mode } else { forebay_meta::mode_in_other_group(mode) };
+        Ok((mode & 0o011) * 7)
+    }
+
+    /// Returns the group that the copy of a directory gets afterwards. Only root's copies keep theirs.
+    fn kept_group(&self, dir: &Attr) -> Option<u32> {
+        let has_own_rights = dir.mode >> 3 & 0o7 != dir.mode & 0o7;
+        (self.cred.uid == 0 && dir.kind == FileKind::Directory && dir.gid != 0 && has_own_rights).then_some(dir.gid)
     }
 
     /// Returns the file type of the root.
@@ -202,6 +244,7 @@ impl<'a> Source<'a> {
         let (cred, view, root) = (self.cred.clone(), self.view.clone(), self.root.clone());
         let survey =
             Mutex::new(Survey { inodes: vec![root.attr.ino], readers: 0o044 & root.attr.mode, ..Survey::default() });
+        lock(&survey).groups.extend(self.kept_group(&root.attr).map(|gid| (String::new(), gid, root.attr.mode)));
         let source = Source { work: &work, cred, view, root, selection: self.selection.clone() };
         source
             .each(&|path, item| {
@@ -214,6 +257,7 @@ impl<'a> Source<'a> {
                     Item::Directory { attr, .. } => {
                         survey.inodes.push(attr.ino);
                         survey.readers &= attr.mode;
+                        survey.groups.extend(self.kept_group(&attr).map(|gid| (path.clone(), gid, attr.mode)));
                         survey.directories.push(format!("{path}/"));
                     }
                     Item::Link { .. } | Item::Excluded | Item::Special => {}
@@ -346,7 +390,13 @@ impl<'a> Source<'a> {
         let Some(&(_, ino)) = trail.last().filter(|_| inside.is_some() || !self.root.trail.starts_with(&trail)) else {
             return Err(not_copyable(path, "links to a directory that contains the output"));
         };
-        let attr = walk::root(self.work, ino).await?;
+        let mut attr = walk::root(self.work, ino).await?;
+        // The target's copy lacks the directories that hide it. Those that it shares with the output, and the top of a
+        // scratch, are left to `as_reachable`.
+        let common = trail.iter().zip(&self.root.trail).take_while(|(step, own)| step == own).count();
+        for (_, dir) in trail[..trail.len() - 1].iter().skip(common.max(1)) {
+            attr.mode &= !0o077 | self.passing(*dir, &attr, path).await?;
+        }
         Ok(match attr.kind {
             FileKind::Regular if inside.as_ref().is_none_or(|path| !self.selection.takes(path)) => {
                 Some(Item::File(attr, parents))

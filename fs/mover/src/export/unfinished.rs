@@ -155,9 +155,8 @@ impl Export<'_> {
             {
                 lock(paths).insert(shown.to_owned());
             }
-            self.check_size(shown, &attr, delivered.get(shown).map(|(size, _)| size))?;
-            if self.is_open(shown, &attr).await? {
-                Box::pin(self.check_open(&key, shown, &attr, own)).await?;
+            if let Some(reason) = self.flaw(shown, &attr, delivered.get(shown).map(|(size, _)| *size)).await? {
+                Box::pin(self.check_open(&key, shown, (&attr, reason), own)).await?;
             }
             Ok(())
         };

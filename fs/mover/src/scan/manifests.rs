@@ -75,7 +75,7 @@ async fn manifests_in(tier: &Tier, directory: &str) -> Result<Vec<ObjectMeta>, T
     let mut found = match tier.head(&plain).await {
         Ok(manifest) => vec![manifest],
         Err(error) if error.is_transient() => return Err(error),
-        // Another user's private manifest.
+        // Another user's private manifest, which counts if the user can list it.
         Err(TierError::Forbidden { .. }) if !tier.is_object_store() => Vec::new(),
         // There is none, or the credentials do not reach above the source.
         Err(_) => return Ok(Vec::new()),
@@ -84,11 +84,12 @@ async fn manifests_in(tier: &Tier, directory: &str) -> Result<Vec<ObjectMeta>, T
         Err(error) if error.is_transient() => return Err(error),
         keys => keys.unwrap_or_default(),
     };
-    keys.retain(|key| *key != plain && is_manifest_name(key));
+    keys.retain(|key| (*key != plain || found.is_empty()) && is_manifest_name(key));
+    let host = &tier.as_user(None);
     for batch in keys.chunks(CONCURRENCY) {
         let mut asking = Vec::new();
         for key in batch {
-            asking.push(tier.head(key).boxed());
+            asking.push(host.head(key).boxed());
         }
         for manifest in join_all(asking).await {
             match manifest {
@@ -104,9 +105,11 @@ async fn manifests_in(tier: &Tier, directory: &str) -> Result<Vec<ObjectMeta>, T
 async fn read(tier: &Tier, manifest: &ObjectMeta, source: &str) -> Result<Loading, TierError> {
     let (mut loading, mut at) = (Loading::new(&manifest.key, source), 0);
     (loading.written_at, loading.place) = (manifest.mtime, tier.place(name::split(&manifest.key).0).await?);
+    // A manifest that is private still protects the files that are not.
+    let host = tier.as_user(None);
     while at < manifest.size_bytes {
         let range = ByteRange::new(at, PIECE_BYTES.min(manifest.size_bytes - at));
-        if !loading.feed(&tier.get_range(&manifest.key, &manifest.etag, range).await.map_err(replaced)?) {
+        if !loading.feed(&host.get_range(&manifest.key, &manifest.etag, range).await.map_err(replaced)?) {
             break;
         }
         at = range.end();
@@ -161,9 +164,14 @@ impl Scan<'_> {
 
     /// Refuses the selected files that a manifest lists, and that the listing of a tree has not had.
     pub(super) fn refuse_missing(&mut self, tree: &Tree) {
-        let unseen = std::mem::take(&mut self.exports.unseen);
+        let (unseen, private) = (std::mem::take(&mut self.exports.unseen), self.private.take());
         for key in unseen.iter().filter(|_| !self.request.filter.ignores_deliveries()) {
             if let Some(path) = tree.path_of(key).filter(|path| self.selection.takes(path)) {
+                if let Some((key, path)) = &private {
+                    return self
+                        .contents
+                        .refuse(path, self.incomplete(key, "lists a file that is missing from its delivery"));
+                }
                 self.contents.refuse(&path, self.incomplete(key, "is missing from its delivery"));
             }
         }
@@ -227,6 +235,27 @@ impl Scan<'_> {
                 }
             }
         }
+        Ok(())
+    }
+
+    /// Checks files against a manifest that the user cannot read. No name in it is staged or shown.
+    pub(super) async fn private_manifest(&mut self, key: &str, path: String) -> Result<(), TierError> {
+        let tier = self.request.tier;
+        let found = async {
+            let manifest = tier.as_user(None).head(key).await?;
+            Ok::<_, TierError>((read(tier, &manifest, name::split(key).0).await?, manifest))
+        };
+        let (mut loaded, manifest) = match found.boxed().await {
+            Err(error) if error.is_transient() => return Err(error),
+            Err(_) => return Ok(()),
+            Ok(found) => found,
+        };
+        if !self.request.filter.ignores_deliveries() {
+            need_finished(tier, &manifest, &loaded)?;
+        }
+        self.private = Some((key.to_owned(), path));
+        self.exports.unseen.extend(std::mem::take(&mut loaded.keys));
+        self.exports.add_owned_hashes(loaded, &manifest.etag);
         Ok(())
     }
 

@@ -134,7 +134,7 @@ impl FileTier {
             let mode = wanted(at + 1);
             fd = match step(&fd, part) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                    make_dir(&fd, part, &self.temp_name(part)?, user, mode.unwrap_or(0o755))?
+                    make_dir(&fd, part, &self.temp_name(part)?, user, mode.map_or(0o755, |mode| mode & !excluded))?
                 }
                 other => other?,
             };
@@ -178,12 +178,19 @@ pub(super) fn try_create(dir: &OwnedFd, temp: &str) -> io::Result<()> {
 fn make_dir(parent: &OwnedFd, name: &str, temp: &str, user: Option<&TierUser>, mode: u32) -> io::Result<OwnedFd> {
     may(parent, user, WRITE | SEARCH)?;
     // Use a temporary name, so that a concurrent write cannot find it before it has its owner and mode.
-    mkdirat(parent, temp, Mode::S_IRWXU).map_err(|errno| described(errno, parent, ""))?;
+    let bits = (mode & 0o777) | 0o700;
+    mkdirat(parent, temp, Mode::from_bits_truncate(bits)).map_err(|errno| described(errno, parent, ""))?;
     let placed = step(parent, temp).and_then(|dir| {
         let dir = readable(&dir)?;
         chown_to_user(&dir, user)?;
-        let inherited = fstat(&dir)?.st_mode & Mode::S_ISGID.bits();
-        set_mode(&dir, (mode & 0o777) | 0o700 | inherited)?;
+        let made = fstat(&dir)?;
+        let inherited = made.st_mode & Mode::S_ISGID.bits();
+        let is_member =
+            |user: &TierUser| user.uid == 0 || user.gid == made.st_gid || user.groups.contains(&made.st_gid);
+        // The kernel clears that bit when a user outside the group changes the mode.
+        if inherited == 0 || user.is_none_or(is_member) {
+            set_mode(&dir, bits | inherited)?;
+        }
         match renameat2(parent, temp, parent, name, RenameFlags::RENAME_NOREPLACE) {
             // Network filesystems lack this flag. A plain rename can replace only an empty directory.
             Err(Errno::EINVAL | Errno::ENOSYS) => renameat(parent, temp, parent, name)?,

@@ -28,7 +28,7 @@ pub fn describe(attr: &Attr, target: &[u8], mut xattrs: Vec<(Vec<u8>, Vec<u8>)>,
         gid: attr.gid,
         size: if attr.kind == FileKind::Regular { attr.size } else { 0 },
         mtime: attr.mtime.into(),
-        rdev: attr.rdev,
+        rdev: attr.device(),
         sealed: attr.sealed,
         target: Hex(if attr.kind == FileKind::Symlink { target.to_vec() } else { Vec::new() }),
     };

@@ -2,8 +2,8 @@
 //!
 //! Slurm fulfils a dependency when the parent ends, which is before its stage-out, and then stops showing it. The
 //! record therefore remembers the parents. Whether or not a dependency links them, a job also waits for an output that
-//! is due at one of its sources. Where that wait could be endless, or would make a set of equal jobs run one by one,
-//! the job gets a warning instead.
+//! is due at one of its sources. If that output never comes, the job is held. Where nothing orders two jobs, as with
+//! those of two users or of a sweep, the job only gets a warning.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -37,7 +37,12 @@ enum Obstacle {
     Wait(String),
     /// It goes on, and is told this.
     Warn(String),
+    /// It has waited for an output that this job did not deliver.
+    Lost(u32),
 }
+
+/// The part of a job that is refused for lack of an output, and why.
+type Lack = (Slot, String);
 
 /// The jobs that have ended and not delivered, by their id, their array's and their components', and all undelivered outputs.
 #[derive(Default)]
@@ -130,6 +135,27 @@ impl Record {
         (self.key.submit_s, self.seen.array_job.unwrap_or(self.key.job))
     }
 
+    /// Whether an output that overlaps `input` is meant for this job, although no dependency says so.
+    fn follows(&self, input: &InputRecord, writer: &Self, output: &OutputRecord) -> bool {
+        // Each job of a parameter sweep reads one source, and writes to a place of its own in it.
+        let is_below = |it: &OutputRecord| {
+            overlap(&it.uri, &input.uri) && it.uri.trim_end_matches('/').len() > input.uri.trim_end_matches('/').len()
+        };
+        let has_own_place =
+            self.outputs.iter().any(is_below) && self.outputs.iter().all(|own| !overlap(&own.uri, &output.uri));
+        let is_peer = is_below(output) && has_own_place && writer.inputs.iter().any(|it| it.uri == input.uri);
+        let is_result = matches!(output.when, When::Success | When::Always) && output.checkpoint.is_none();
+        is_result && output.every_ms.is_none() && !is_peer
+    }
+
+    /// Whether this job was queued before its user could know that an earlier job would not deliver an output.
+    fn has_expected(&self, writer: &Self, output: &OutputRecord) -> bool {
+        // Slurm shows a job that has failed, but not a delivery.
+        let known_ms = if output.state == OutputState::Dropped { Some(writer.since_ms) } else { writer.run.ended_ms };
+        let is_owed = output.required && writer.user.discarded.is_none();
+        is_owed && writer.submitted() < self.submitted() && Some(self.since_ms) < known_ms
+    }
+
     /// Returns why this job must wait for a parent.
     fn waits_for_parent(&self, parent: &Self) -> Option<String> {
         let job = parent.key.job;
@@ -186,7 +212,7 @@ impl Core {
                 continue;
             } else {
                 let can_wait = is_pending && !record.upstream.ignored;
-                self.warnings_of(record, can_wait, &undelivered, now).map(|found| (found, lost(record, &undelivered)))
+                self.judge_sources(record, can_wait, &undelivered, now)
             };
             places.extend(
                 record
@@ -226,20 +252,21 @@ impl Core {
         }
     }
 
-    /// Returns a warning for each input that may be out of date, or else the reason why the job waits.
-    fn warnings_of(
+    /// Returns a warning for each input that may be out of date and what holds the job, or else the reason why it waits.
+    fn judge_sources(
         &self,
         record: &Record,
         can_wait: bool,
         undelivered: &Undelivered<'_>,
         now: Millis,
-    ) -> Result<Vec<Problem>, String> {
+    ) -> Result<(Vec<Problem>, Option<Lack>), String> {
         let for_parent = undelivered.parents_of(record).find_map(|parent| record.waits_for_parent(parent));
         if let Some(reason) = for_parent.filter(|_| can_wait) {
             return Err(reason);
         }
         let mut warnings = Vec::from_iter(self.unsaved_before(record));
-        for input in &record.inputs {
+        let mut lack = lost(record, undelivered);
+        for (index, input) in record.inputs.iter().enumerate() {
             let mut cause = None;
             for (writer, output) in undelivered.at(&input.uri) {
                 // A generation is whole, whatever the job that has taken it does next.
@@ -252,6 +279,11 @@ impl Core {
                 match self.obstacle(record, input, writer, output, now) {
                     Some(Obstacle::Wait(reason)) if can_wait => return Err(reason),
                     Some(Obstacle::Wait(_)) => cause = Some("it was not waited for".to_owned()),
+                    Some(Obstacle::Lost(job)) => {
+                        cause = cause.or(Some(format!("job {job} did not deliver it")));
+                        let text = format!("job {job} did not deliver {}", output.uri);
+                        lack = lack.or(can_wait.then_some((Slot::Probe(index as u32), text)));
+                    }
                     Some(Obstacle::Warn(text)) => cause = cause.or(Some(text)),
                     None => {}
                 }
@@ -261,7 +293,7 @@ impl Core {
                 user_problem(STALE, text, "if this job needs it, submit it again with --dependency=afterok")
             }));
         }
-        Ok(warnings)
+        Ok((warnings, lack))
     }
 
     fn obstacle(
@@ -285,6 +317,8 @@ impl Core {
         if let Some(named) = output.redirected_from.as_ref().filter(|_| !overlap(&output.uri, &input.uri)) {
             return warn("has redirected it").filter(|_| !self.was_delivered_since(writer, named));
         }
+        // A parent that has not ended was named by `after:`, so the two are meant to run together.
+        let is_ordered = || is_own && !is_parent && reader.follows(input, writer, output);
         match output.state {
             OutputState::Committed => None,
             OutputState::Parked if is_own || is_parent => Some(Obstacle::Wait(parked(job))),
@@ -292,24 +326,14 @@ impl Core {
             OutputState::Selected if output.is_periodic_copy() => None,
             OutputState::Selected => wait(),
             OutputState::Waiting if writer.is_delivering() => wait(),
-            OutputState::Waiting => {
-                // Each job of a parameter sweep reads one source, and writes to a place of its own in it.
-                let is_below = |it: &OutputRecord| {
-                    overlap(&it.uri, &input.uri)
-                        && it.uri.trim_end_matches('/').len() > input.uri.trim_end_matches('/').len()
-                };
-                let has_own_place = reader.outputs.iter().any(is_below)
-                    && reader.outputs.iter().all(|own| !overlap(&own.uri, &output.uri));
-                let is_peer = is_below(output) && has_own_place && writer.inputs.iter().any(|it| it.uri == input.uri);
-                // A parent that has not ended was named by `after:`, so the two are meant to run together.
-                let runs_beside = is_parent
-                    || output.every_ms.is_some()
-                    || output.checkpoint.is_some()
-                    || output.when != When::Success && output.when != When::Always;
-                let is_stuck = writer.blocked.is_some() || self.rank(writer, now).deferred && writer.seen.held;
-                if is_own && !(is_peer || runs_beside || is_stuck) { wait() } else { warn("has not delivered it yet") }
+            OutputState::Waiting if !is_ordered() => warn("has not delivered it yet"),
+            OutputState::Waiting if writer.blocked.is_some() || self.rank(writer, now).deferred && writer.seen.held => {
+                let remedy = format!("to start without its output: forebay job retry {}", reader.key.job);
+                Some(Obstacle::Wait(format!("waiting for job {job}, which is held; {remedy}")))
             }
+            OutputState::Waiting => wait(),
             _ if self.was_delivered_since(writer, &output.uri) => None,
+            _ if is_ordered() && reader.has_expected(writer, output) => Some(Obstacle::Lost(job)),
             _ => warn("did not deliver it"),
         }
     }
@@ -323,7 +347,7 @@ impl Core {
 }
 
 /// Finds an output that a parent should have delivered and did not: one that the job reads, or that its success needs.
-fn lost(record: &Record, undelivered: &Undelivered<'_>) -> Option<(Slot, String)> {
+fn lost(record: &Record, undelivered: &Undelivered<'_>) -> Option<Lack> {
     undelivered.parents_of(record).find_map(|parent| {
         parent.outputs.iter().filter(|output| !output.is_drop_box_check()).find_map(|output| {
             let is_dropped = output.state == OutputState::Dropped && parent.has_lost(output);

@@ -54,6 +54,38 @@ fn a_job_waits_for_its_users_running_job_that_will_write_its_source() {
 }
 
 #[test]
+fn a_job_is_held_if_the_output_that_it_has_waited_for_never_comes() {
+    for ending in [SlurmState::Failed, SlurmState::Completed] {
+        let mut world = running(WRITER);
+        world.submit_reader(4, "a", "");
+        world.settle();
+        world.nothing_written = true;
+        world.end(2, ending);
+        world.settle();
+        assert!(world.comment(4).contains("E-IN-UPSTREAM job 2 did not deliver s3://b/a/r/"), "{}", world.comment(4));
+        world.nothing_written = false;
+        world.submit_reader(6, "a", "");
+        world.input(Input::Retry(world.core.find(4).unwrap().key.clone()));
+        world.settle();
+        assert_eq!([4, 6].map(|job| world.phase(job)), [JobPhase::Ready; 2]);
+    }
+}
+
+#[test]
+fn a_job_waits_for_a_held_one_until_its_user_says_otherwise() {
+    let mut world = World::new();
+    world.sources.insert("s3://b/a/".into());
+    world.submit(2, &format!("#FOREBAY in s3://b/typo/\n{WRITER}"));
+    world.settle();
+    world.submit_reader(4, "a", "");
+    world.settle();
+    assert!(world.comment(4).contains("waiting for job 2, which is held"), "{}", world.comment(4));
+    world.input(Input::Retry(world.core.find(4).unwrap().key.clone()));
+    world.settle();
+    assert_eq!(world.phase(4), JobPhase::Ready);
+}
+
+#[test]
 fn parked_results_hold_their_users_next_job_and_only_warn_another_user() {
     let mut world = running(WRITER);
     park(&mut world);

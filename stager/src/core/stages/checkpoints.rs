@@ -24,6 +24,10 @@ pub const OLD_MARKER: &str = "W-CKPT-MARKER";
 pub const UNSAVED: &str = "W-CKPT-UNSAVED";
 /// The code of a job that starts with less than its user may expect.
 pub const START: &str = "W-CKPT-START";
+/// The code of the warning that a job gets an older generation in place of a damaged one.
+pub const DAMAGED: &str = "W-CKPT-DAMAGED";
+/// The code of an object that differs from the hash in its manifest.
+pub const DAMAGED_OBJECT: &str = "E-IN-DAMAGED";
 /// Has a directory for each user, and in that one for each place, through which jobs reach their checkpoints.
 pub const CHECKPOINTS: &str = "/.forebay/checkpoints";
 /// How soon a periodic generation is tried again after that, and how long at least that is no failure.
@@ -80,6 +84,12 @@ impl InputRecord {
             let pinned = format!("{place}/{generation}/{below}");
             self.unpinned_uri = Some(std::mem::replace(&mut self.uri, pinned));
         }
+    }
+
+    /// The number that `gen-newest` stands for.
+    pub(super) fn pinned_generation(&self) -> Option<u64> {
+        let (place, _) = split_newest(self.unpinned_uri.as_ref()?)?;
+        self.uri.strip_prefix(place)?.strip_prefix("/gen-")?.split('/').next()?.parse().ok()
     }
 
     pub(super) fn unpin_generation(&mut self) {
@@ -184,11 +194,11 @@ impl Record {
         self.checkpoints().next().is_some()
     }
 
-    /// Whether the scratch of a job that has succeeded has the only copy of its final state.
+    /// Whether the scratch of a job that has ended has the only copy of its final state.
     pub(in crate::core) fn lacks_last_generation(&self) -> bool {
         let has_failed = |it: &OutputRecord| it.checkpoint.is_some() && it.state == OutputState::Dropped;
         let lacks_step = self.warnings.iter().any(|warning| warning.code == UNSAVED);
-        self.run.ending == Some(Ending::Success) && (lacks_step || self.outputs.iter().any(has_failed))
+        self.run.ending.is_some_and(|it| lacks_step || (it == Ending::Success && self.outputs.iter().any(has_failed)))
     }
 
     pub(super) fn forget_restores(&mut self) {
@@ -266,7 +276,7 @@ impl Core {
         let last = self.records().filter(is_before).max_by_key(|other| other.run.ended_ms)?;
         let why = last.unsaved().or(last.copy_problem().filter(|_| last.lacks_last_generation()))?;
         let text = format!("the job lacks the last saves of job {}: {}", last.key.job, why.text);
-        Some(user_problem(START, text, format!("to use them, copy them from /job/{}", last.key.job)))
+        Some(user_problem(START, text, format!("to use them, copy them from {}", last.view_path(&self.policy.mount))))
     }
 
     /// The failed last generations that a retry may take. An old state must not overtake that of a later job.

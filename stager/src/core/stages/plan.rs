@@ -90,6 +90,7 @@ fn inputs(directives: &Directives, with: &Substitutions, lazy: bool) -> Result<V
             name: input.name.clone(),
             uri: place.to_string(),
             unpinned_uri: None,
+            damaged_generation: None,
             include: input.include.clone(),
             exclude: input.exclude.clone(),
             wait_hot: !lazy && input.ready != Ready::Nothing && !input.source.is_snapshot(),

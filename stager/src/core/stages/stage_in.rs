@@ -60,15 +60,21 @@ impl Reconciler<'_> {
 
     /// Handles a permanent stage-in failure. Blocks the job, unless its error policy lets it start without the input.
     pub fn input_refused(&mut self, slot: Slot, problem: Problem) {
-        if self.record.stage_in.on_error != OnError::Start {
-            self.record.blocked = Some(problem);
-            return;
-        }
         let index = match slot {
             Slot::Probe(index) | Slot::Dataset(index) | Slot::Import(index) | Slot::Recall(index) => Some(index),
             Slot::CloneInput(index) => Some(index),
             _ => None,
         };
+        if self.record.stage_in.on_error != OnError::Start {
+            let is_damaged = problem.code == super::checkpoints::DAMAGED_OBJECT && self.record.before_ready();
+            if let Some(input) =
+                index.and_then(|index| self.record.inputs.get_mut(index as usize)).filter(|_| is_damaged)
+            {
+                input.damaged_generation = input.pinned_generation();
+            }
+            self.record.blocked = Some(problem);
+            return;
+        }
         match index.and_then(|index| self.record.inputs.get_mut(index as usize)) {
             Some(input) => input.skipped = Some(problem),
             None if problem.code == "E-STAGE-LATE" => {
@@ -146,6 +152,11 @@ impl Reconciler<'_> {
             return;
         }
         let staged = (0..self.record.inputs.len()).filter(|index| self.take_dataset_state(*index)).count();
+        let can_fall_back =
+            |it: &InputRecord| it.damaged_generation.is_some_and(|at| it.pinned_generation() == Some(at));
+        if self.record.inputs.iter().any(can_fall_back) {
+            return self.try_again_with(None);
+        }
         if self.restore_checkpoints()
             && staged == self.record.inputs.len()
             && self.record.space.reserved

@@ -2,7 +2,7 @@ use forebay_control::client::wait_code;
 use forebay_control::stager::{JobPhase, JobStatus, WaitFor};
 
 use super::*;
-use crate::core::world::{AfterEffect, SCRIPT, World};
+use crate::core::world::{AfterEffect, SCRIPT, World, infra};
 use crate::core::{Action, Input, Record, SlurmState, Work, export_prefix};
 
 const JOB: u32 = 7;
@@ -43,6 +43,29 @@ fn settle_with_full_drop_box(world: &mut World) -> usize {
         }
     }
     checks
+}
+
+#[test]
+fn nothing_is_delivered_while_the_nodes_reports_cannot_be_read() {
+    let mut world = running(SCRIPT);
+    world.end(JOB, SlurmState::Completed);
+    // Well beyond the time that the nodes get to flush.
+    for _ in 0..300 {
+        world.now += 1000;
+        world.list();
+        world.input(Input::Tick);
+        while let Some((id, action)) = world.pending.first().cloned() {
+            if matches!(action, Action::ReadNodes { .. }) {
+                world.pending.remove(0);
+                world.input(Input::Failed(id, infra()));
+            } else {
+                world.perform(0, AfterEffect::Answered);
+            }
+        }
+    }
+    assert_eq!((world.exported.len(), has_view(&world)), (0, true));
+    world.settle();
+    assert_eq!((world.phase(JOB), world.exported.len()), (JobPhase::Closed, 1));
 }
 
 #[test]

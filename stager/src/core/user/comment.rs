@@ -12,6 +12,7 @@ use crate::core::live::VolatileState;
 use crate::core::policy::Policy;
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{OutputState, Record, Stage};
+use crate::core::stages::checkpoints::{DAMAGED, START};
 use crate::core::stages::plan::MARK;
 use crate::core::stages::relief::Pushback;
 use crate::core::user::status::totals;
@@ -140,7 +141,9 @@ pub(crate) fn of(record: &Record, live: &VolatileState, policy: &Policy, now: Mi
         JobPhase::Ready if record.inputs.iter().any(|input| input.skipped.is_some()) => {
             format!("data ready, except for a skipped input; see: forebay job status {job}")
         }
-        JobPhase::Ready if let Some(it) = record.warnings.iter().find(|it| it.code == crate::core::START) => {
+        JobPhase::Ready
+            if let Some(it) = record.all_warnings().find(|it| [START, DAMAGED].contains(&it.code.as_str())) =>
+        {
             format!("data ready, but {} {}", it.code, it.text)
         }
         JobPhase::Ready => "data ready".to_owned(),

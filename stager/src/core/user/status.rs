@@ -319,7 +319,8 @@ impl Record {
                 )
             })
         });
-        self.warnings.iter().filter(|warning| warning.code != LINK).cloned().chain(mixed)
+        let probed = self.inputs.iter().flat_map(|input| &input.probed).flat_map(|probed| &probed.warnings);
+        self.warnings.iter().filter(|warning| warning.code != LINK).chain(probed).cloned().chain(mixed)
     }
 
     /// Warns of a delivered link that leads nowhere at its destination.

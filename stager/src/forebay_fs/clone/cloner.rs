@@ -5,10 +5,11 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use forebay_client::{ClientError, Filesystem};
-use forebay_tier::export::{ABANDONED, abandoned_value};
+use forebay_client::{ClientError, Filesystem, Listing, unless_gone, wall_clock};
+use forebay_tier::export::{ABANDONED, Doubt, abandoned_value};
 use forebay_tier::import::Selection;
 use forebay_tier::name;
+use forebay_tier::whole::Shown;
 use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::{NewContent, NewNode, SetAttr, SetTime, XattrWhen};
 use forebay_wire::tier::TierError;
@@ -18,7 +19,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::core::OutputFiles;
 use crate::forebay_fs::ROOT;
-use crate::forebay_fs::rest::{Names, being_written, is_abandoned, is_cut, unless_gone};
+use crate::forebay_fs::rest::{QUIET, being_written, evidence, is_abandoned, is_cut};
 
 /// Entries that are cloned concurrently.
 const CONCURRENCY: usize = 32;
@@ -47,6 +48,8 @@ pub(in crate::forebay_fs) struct Cloner<'a> {
     directories: Mutex<HashMap<InodeId, (InodeId, Option<Attr>)>>,
     /// The inodes below an output that have been cloned.
     sources: Mutex<Vec<InodeId>>,
+    /// The files whose writers have only just closed them, each with its path and its clone.
+    young: Mutex<Vec<(String, Attr, InodeId)>>,
 }
 
 /// An entry of the source.
@@ -84,6 +87,7 @@ impl<'a> Cloner<'a> {
             selection,
             directories: Mutex::new(HashMap::from([(view, (clone, None))])),
             sources: Mutex::default(),
+            young: Mutex::default(),
         }
     }
 
@@ -198,9 +202,10 @@ impl<'a> Cloner<'a> {
         let (mut pending, mut links) = (vec![top], Vec::new());
         while let Some(place) = pending.pop() {
             let Some(&(_, from)) = place.trail.last().filter(|(_, ino)| entered.insert(*ino)) else { continue };
-            let (Ok(to), mut names) = (self.clone_of(from), Names::of(from)) else { continue };
-            while let Some(page) = names.next(self.fs, &self.user).await? {
-                let clones = stream::iter(page).map(|name| self.named((from, to), name, &place));
+            let Ok(to) = self.clone_of(from) else { continue };
+            let mut pages = self.fs.tree().as_user(&self.user).pages(Listing::names(from));
+            while let Some(page) = unless_gone(pages.try_next().await)?.flatten() {
+                let clones = stream::iter(page).map(|entry| self.named((from, to), entry.name, &place));
                 let found: Vec<_> = clones.buffer_unordered(CONCURRENCY).try_collect().await?;
                 for (kind, below) in found.into_iter().flatten() {
                     if kind == FileKind::Directory { &mut pending } else { &mut links }.push(below);
@@ -332,9 +337,23 @@ impl<'a> Cloner<'a> {
             // A log that keeps growing is taken as far as it had come.
             let has_grown = tries == TRIES && now.size > from.size && now.truncations == from.truncations;
             if has_grown || (now.size, now.mtime) == (from.size, from.mtime) {
-                if self.is_output && (is_open || has_grown || is_abandoned(self.fs, &now).await?) {
-                    let value = abandoned_value(&from);
-                    self.fs.setxattr(&ROOT, to, ABANDONED.as_bytes(), value.as_bytes(), XattrWhen::Always).await?;
+                let is_unfinished = self.is_output && (is_open || has_grown || is_abandoned(self.fs, &now).await?);
+                let is_young = wall_clock().secs.abs_diff(now.mtime.secs) <= QUIET.as_secs();
+                // A numbered save replaces no copy, and one that is cut for good must not hold back the others.
+                let is_step = self.marks_open_files && now.truncations == 0 && name.iter().any(u8::is_ascii_digit);
+                if is_step
+                    && (is_unfinished || is_young || now.xattrs)
+                    && matches!(Box::pin(evidence(self.fs, shown, &from, to)).await?.1, Shown::Cut | Shown::Unended)
+                {
+                    return self.fs.unlink(&ROOT, dir, name).await;
+                }
+                if is_unfinished {
+                    self.mark_unfinished(&from, to).await?;
+                } else if self.marks_open_files && is_young {
+                    self.young.lock().unwrap_or_else(PoisonError::into_inner).push((shown.to_owned(), now, to));
+                } else if self.marks_open_files && (now.xattrs || now.truncations > 0) {
+                    // To read all the other results at each copy would cost too much.
+                    Box::pin(self.mark_if_interrupted(shown, &now, to)).await?;
                 }
                 return self.describe(to, &from).await;
             }
@@ -342,6 +361,34 @@ impl<'a> Cloner<'a> {
             from = now;
         }
         Err(not_copyable(shown.into(), "keeps being rewritten"))
+    }
+
+    async fn mark_unfinished(&self, file: &Attr, clone: InodeId) -> Result<(), ClientError> {
+        let value = abandoned_value(file);
+        self.fs.setxattr(&ROOT, clone, ABANDONED.as_bytes(), value.as_bytes(), XattrWhen::Always).await
+    }
+
+    /// A program that fails in a save closes its file like one that succeeds.
+    async fn mark_if_interrupted(&self, shown: &str, file: &Attr, clone: InodeId) -> Result<(), ClientError> {
+        match evidence(self.fs, shown, file, clone).await? {
+            (_, Shown::Cut | Shown::Unended) | (Some(Doubt::Failed), Shown::Nothing) => {
+                self.mark_unfinished(file, clone).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Judges the files that had only just been closed, once their nodes have had the time to mark them.
+    pub(super) async fn judge_young_files(&self) -> Result<(), ClientError> {
+        let young = std::mem::take(&mut *self.young.lock().unwrap_or_else(PoisonError::into_inner));
+        if !young.is_empty() {
+            // Nothing announces that a writer lives on.
+            tokio::time::sleep(QUIET).await;
+        }
+        let judge = |(shown, file, clone): (String, Attr, InodeId)| async move {
+            self.mark_if_interrupted(&shown, &Attr { xattrs: true, ..file }, clone).await
+        };
+        stream::iter(young).map(judge).buffer_unordered(CONCURRENCY).try_collect().await
     }
 
     async fn data(&self, from: &Attr, to: InodeId) -> Result<(), ClientError> {

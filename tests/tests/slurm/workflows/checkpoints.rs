@@ -18,7 +18,12 @@ a=$(job); b=$(job); c=$(job); delivers $c
 says 'starts from nothing.*W-CKPT-START' cat $a.log; same "$(grep -h ^from $a.log $b.log $c.log | xargs)" 'from 0 of 0 from 1 of 1 from 2 of 2'
 same "$(cat $F/*/step $F/notes | xargs)" '2 3 mine'; cmp frozen $F/gen-000003/sub/frozen
 for j in $b $c; do forebay job discard $j; within 60 test ! -e $M/job/$j; done
-echo 7 >$F/gen-000003/step; echo stray >$F/gen-000002/stray
+echo 7 >$F/gen-000003/step
+if [[ $P = s3:* ]]; then
+    j=$(printf '#FOREBAY in %s/gen-newest/ as=c\ncat $FOREBAY_IN_C/step\n' $P | submit alice)
+    delivers $j; says W-CKPT-DAMAGED cat $j.log; same "$(tail -1 $j.log)" 2
+fi
+echo stray >$F/gen-000002/stray
 j=$(job); delivers $j; says 'from 2 of 2' cat $j.log; says W-CKPT-DAMAGED cat $j.log
 says 'differs from its hash' as_user alice forebay job generations $P/
 echo 3 >$F/gen-000003/step; j=$(printf '#FOREBAY checkpoint work:ckpt/ %s/ from=3 keep=9\ncat $FOREBAY_CHECKPOINT/step\n' $P | submit alice)
@@ -132,7 +137,7 @@ scontrol requeue \$SLURM_JOB_ID; sleep 300
 END
 )
 within 200 says Restarts=1 scontrol show job $j; hurry $j; delivers $j; says 'W-CKPT-START' cat $j.log
-same "$(grep ^found $j.log | xargs -n1 | LC_ALL=C sort | xargs)" 'found half.before-requeue/step-2 half/step-1 open/step-1'
+same "$(grep ^found $j.log | xargs -n1 | LC_ALL=C sort | xargs)" 'found half.before-requeue/step-2 half/step-1 open.before-requeue/step-2 open/step-1'
 "#;
 
 /// Nothing shows that two plain files belong together, so they are not published, and they stay.
@@ -162,6 +167,8 @@ fork=$(job fork from=$U/run/gen-000001/ 'echo *; save 11'); again=$(job fork fro
 look=$(printf '#FOREBAY in %s/run/gen-newest/ as=new\n#FOREBAY in %s/run/gen-newest/s-20/ as=part\ncat $FOREBAY_IN_NEW/s-80/model $FOREBAY_IN_PART/model\n' $U $U | submit alice)
 for j in $again $own $look; do delivers $j; done
 same "$(cat $fork.log $again.log $own.log $look.log | xargs)" 's-10 s-10 s-11 5 80 20'
+rm run/gen-000003/s-80/model; j=$(printf '#FOREBAY in %s/run/gen-newest/ as=new\ntest ! -e $FOREBAY_IN_NEW/s-80\n' $U | submit alice)
+delivers $j; says 'generation 3 .* is damaged.*W-CKPT-DAMAGED' cat $j.log
 "#;
 
 const A_SCRIPT_THAT_HIDES_A_FAILURE_AND_A_LINK_AS_MARKER: &str = r#"
@@ -171,6 +178,30 @@ k=$(job trainer '' ls); j=$(job link marker=latest 'echo 1 >a; echo 1 >b; sync a
 half=$(job plain '' 'mkdir step-{1,2}; touch step-1/{a,b} step-2/a')
 delivers $k; same "$(<$k.log)" checkpoint-1; appears link/gen-000001/b
 reaches $half DONE; says 'W-CKPT-UNSAVED.*step-2' forebay job status $half; test -e plain/gen-000001/step-1/b -a ! -e plain/gen-000001/step-2
+"#;
+
+/// Each program closes its first save itself. Only `half` and `handler` have not finished it.
+const A_PROGRAM_THAT_UNWINDS_PUBLISHES_NO_HALF_SAVE: &str = r#"
+cat >save.py <<'END'
+import os, pickle, signal, sys
+how = sys.argv[1]
+if how == "handler":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+with open(how + "/state", "wb") as file:
+    file.write(pickle.dumps({"step": 1}) if how == "pickle" else b"bytes")
+    if how == "handler":
+        signal.raise_signal(signal.SIGTERM)
+if how == "renamed":
+    os.rename("renamed/state", "renamed/model")
+if how == "killed":
+    signal.raise_signal(signal.SIGKILL)
+sys.exit(1)
+END
+ways='half handler killed pickle renamed'
+j=$({ for how in $ways; do echo '#FOREBAY' checkpoint work:$how/ $U/$how/; done
+    echo "cd \$FOREBAY_WORK; for how in $ways; do python3 $D/save.py \$how || true; done; exit 1"; } | submit alice)
+within 200 is_over $j; reaches $j 'DONE|CLOSED'; says 'W-CKPT-UNSAVED.*may be cut short' forebay job status $j
+same "$(dirname */gen-000001 | xargs)" 'killed pickle renamed'
 "#;
 
 const A_FIRST_RUN_IS_NOT_SAID_TO_RESUME: &str = r#"
@@ -193,6 +224,7 @@ fn no_whole_save_is_lost_and_no_half_one_is_published() {
         ("plain", HALF_A_PLAIN_SAVE_IS_NO_GENERATION),
         ("history", EACH_SAVE_IS_JUDGED_AND_RUNS_HAVE_A_HISTORY),
         ("hidden", A_SCRIPT_THAT_HIDES_A_FAILURE_AND_A_LINK_AS_MARKER),
+        ("unwinds", A_PROGRAM_THAT_UNWINDS_PUBLISHES_NO_HALF_SAVE),
         ("first", A_FIRST_RUN_IS_NOT_SAID_TO_RESUME),
     ]);
 }

@@ -68,6 +68,29 @@ done
 alice forebay workspace share masked --user bob; says '^default:group::---' getfacl -p $w/own/private
 "#;
 
+const RESULTS_ARE_NO_MORE_OPEN_THAN_THEIR_SOURCE: &str = r#"
+as_user alice sh -ec 'umask 022; mkdir there team listed; setfacl -dm u:bob:rx,o::- listed'; chgrp bob team; chmod 2770 team
+delivers $(submit alice <<END
+#FOREBAY scratch
+$(printf '#FOREBAY out work: %s/\n' $U/{all,there,team/r,listed/r})
+#FOREBAY out work:d/ $U/part/
+#FOREBAY out work:d/f $U/single/
+umask 022; cd \$FOREBAY_WORK; chmod 755 .; mkdir d; echo secret >d/f
+mkdir -m 700 hidden; echo secret >hidden/g; ln -s ../hidden/g d/g
+END
+)
+w=$(as_user alice forebay workspace create wide --size 8M); as_user alice cp -a all/d $w
+as_user alice forebay workspace out wide $U/kept/
+same "$(stat -c %a all there/d part single/f kept team/r | xargs)" '700 700 700 600 700 2750'
+as_user bob cat {listed,team}/r/d/f; same "$(stat -c %a part/{f,g} | xargs)" '644 600'
+truncate -s 0 team/r/d/f; refused denied as_user bob cat team/r/_forebay_manifest.json
+for source in r/ r/d/; do
+    printf '#!/bin/sh\n#FOREBAY in %s include=f exclude=hidden/\n' $U/team/$source >job.sh
+    refused 'in its delivery' as_user bob forebay job check job.sh
+done
+rm team/r/d/f; sed -i s,r/d/,r/, job.sh; refused 'lists a file that is missing' as_user bob forebay job check job.sh
+"#;
+
 #[test]
 fn users_are_kept_apart_without_any_setting() {
     let mut at = Workflows::start(&SiteSettings { closed_buckets: true, ..SiteSettings::default() });
@@ -75,6 +98,7 @@ fn users_are_kept_apart_without_any_setting() {
     at.run_all(&[
         ("prefix", EACH_USER_HAS_A_PREFIX),
         ("copied", NO_COPY_TOOL_OPENS_A_WORKSPACE),
+        ("results", RESULTS_ARE_NO_MORE_OPEN_THAN_THEIR_SOURCE),
         ("masked", A_MASK_IS_NOT_THE_GROUPS_RIGHT),
     ]);
 

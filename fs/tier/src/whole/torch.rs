@@ -5,30 +5,12 @@
 
 use std::collections::HashSet;
 
-/// The usual ends of its name.
-pub const SUFFIXES: [&str; 3] = [".ckpt", ".pt", ".pth"];
-/// Its first bytes.
-pub const START: &[u8] = b"PK\x03\x04";
-/// This much of its end has the directory of 3,000 storages. Of a larger archive, only the last record is checked.
-pub const TAIL_BYTES: u32 = 256 << 10;
-/// The most of `data.pkl` that is searched, which is far more than that many tensors need.
-const HEAD_BYTES_MAX: u32 = 1 << 20;
+use super::{Sample, Shown};
 
-/// What the end of a file shows.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
-    /// It is cut.
-    Cut,
-    /// Nothing is missing, as far as can be known.
-    Whole,
-    /// It is cut if its first bytes [need](needs) this storage.
-    Lacks {
-        /// The lowest number that no storage has.
-        storage: usize,
-        /// How many bytes to search.
-        head_bytes: u32,
-    },
-}
+/// The first bytes of a ZIP archive.
+const START: &[u8] = b"PK\x03\x04";
+/// The most of `data.pkl` that is searched, which is far more than 3,000 tensors need.
+const HEAD_BYTES_MAX: u32 = 1 << 20;
 
 /// The name below the top folder, and the size, of each entry in the archive's directory.
 fn entries(tail: &[u8]) -> Vec<(&str, u32)> {
@@ -40,27 +22,38 @@ fn entries(tail: &[u8]) -> Vec<(&str, u32)> {
     (0..tail.len()).filter(|at| tail[*at] == b'P').filter_map(entry).collect()
 }
 
-/// Judges the last [`TAIL_BYTES`] of a file that begins with [`START`].
-pub fn end_of(tail: &[u8]) -> End {
-    // The archive has no comment, so the record that ends it has 22 bytes.
-    if !tail.last_chunk::<22>().is_some_and(|end| end.starts_with(b"PK\x05\x06")) {
-        return End::Cut;
+/// How much of its start has `data.pkl`, if the archive's directory begins with that.
+pub fn pickle_bytes(tail: &[u8]) -> Option<u32> {
+    let &("data.pkl", size) = entries(tail).first()? else { return None };
+    Some(size.saturating_add(1024).min(HEAD_BYTES_MAX))
+}
+
+/// The end of any other archive, such as NumPy's, shows nothing.
+pub fn judge(Sample { head, tail, .. }: Sample<'_>) -> Option<Shown> {
+    if !head.starts_with(START) {
+        return None;
+    }
+    // The record that ends an archive has 22 bytes, and a comment may follow it.
+    if !tail.windows(22).rev().take(1 << 16).any(|end| end.starts_with(b"PK\x05\x06")) {
+        return Some(Shown::Cut);
     }
     let entries = entries(tail);
     let storages: HashSet<usize> = entries.iter().filter_map(|it| it.0.strip_prefix("data/")?.parse().ok()).collect();
-    match entries.first() {
-        Some(&("data.pkl", size)) => End::Lacks {
-            storage: (0..).find(|number| !storages.contains(number)).unwrap_or_default(),
-            head_bytes: size.saturating_add(1024).min(HEAD_BYTES_MAX),
-        },
+    Some(match entries.first() {
+        Some(&("data.pkl", _)) => {
+            let lacking = (0..).find(|number| !storages.contains(number))?;
+            if needs(head, lacking) { Shown::Cut } else { Shown::End }
+        }
         // Only what the archive's writer adds when it closes.
-        Some(&("version", _)) if entries.len() <= 3 && tail.starts_with(START) => End::Cut,
-        _ => End::Whole,
-    }
+        Some(&("version", _)) if entries.len() <= 3 && tail.starts_with(START) => Shown::Cut,
+        _ if storages.is_empty() => Shown::Nothing,
+        // Its directory begins before the tail.
+        _ => Shown::End,
+    })
 }
 
 /// Whether a pickle refers to a storage: it has the end of the tuple `(..., "NUMBER", device, length)` as a persistent id.
-pub fn needs(head: &[u8], storage: usize) -> bool {
+fn needs(head: &[u8], storage: usize) -> bool {
     let number = storage.to_string();
     let key = [&b"X"[..], &(number.len() as u32).to_le_bytes(), number.as_bytes()].concat();
     let is_reference = |mut rest: &[u8]| {
@@ -85,7 +78,3 @@ pub fn needs(head: &[u8], storage: usize) -> bool {
     };
     head.windows(key.len()).enumerate().any(|(at, found)| found == key && is_reference(&head[at + key.len()..]))
 }
-
-#[cfg(test)]
-#[path = "torch_tests.rs"]
-mod tests;
