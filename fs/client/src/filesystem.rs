@@ -99,6 +99,7 @@ impl Filesystem {
             locks: Arc::default(),
             freed: Arc::default(),
             accesses: Arc::default(),
+            shares: Arc::default(),
         };
         let export = export.map(tokio::sync::watch::Sender::new);
         let stripes = Stripes::new(cluster.clone()).with_key(key).with_export(export.as_ref().map(|it| it.subscribe()));
@@ -208,6 +209,7 @@ impl Filesystem {
             locks: Arc::default(),
             freed: Arc::default(),
             accesses: Arc::default(),
+            shares: Arc::default(),
         };
         let write_back =
             WriteBack { shards: shards.clone(), files: files.clone(), ..WriteBack::clone(&self.write_back) };

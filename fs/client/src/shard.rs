@@ -2,6 +2,7 @@
 
 pub(crate) mod counts;
 mod registration;
+mod shares;
 
 use std::sync::Arc;
 
@@ -39,6 +40,7 @@ pub(crate) struct Shards {
     pub locks: Arc<Locks>,
     pub freed: Arc<FreedSpace>,
     pub accesses: Arc<Accesses>,
+    pub shares: Arc<shares::Shares>,
 }
 
 /// A condition that must still hold each time a mutation is sent.
@@ -211,6 +213,10 @@ impl Shards {
         op: MutateOp,
         fence: Option<Fence<'_>>,
     ) -> Result<MetaAnswer, ClientError> {
+        let (shared, are_directories) = self.shared_inodes(cred, &op);
+        for ino in shared {
+            Box::pin(self.check_share(cred, ino, are_directories)).await?;
+        }
         match self.try_mutate(cred, &op)? {
             Some(reply) => Ok(reply.into()),
             None => self.mutate_waiting(shard, cred, op, fence).await,

@@ -87,8 +87,8 @@ async fn shards_within(host: &Arc<Host>, timeout: Duration) -> (Shards, Server) 
     let (cluster, server) = cluster_of(host.clone(), timeout).await;
     let session = Arc::new(Session::open(&cluster, "c", "scratch").await.unwrap());
     let (opens, leases, files, locks) = (Arc::default(), Arc::default(), Arc::default(), Arc::default());
-    let (freed, accesses) = (Arc::default(), Arc::default());
-    (Shards { cluster, session, fs: FsId(1), opens, leases, files, locks, freed, accesses }, server)
+    let (freed, accesses, shares) = Default::default();
+    (Shards { cluster, session, fs: FsId(1), opens, leases, files, locks, freed, accesses, shares }, server)
 }
 
 fn unlink() -> MutateOp {

@@ -170,6 +170,9 @@ impl Filesystem {
     /// Opens a file: checks permission, and keeps the inode from being deleted while it is open.
     pub async fn open(&self, cred: &Cred, ino: InodeId, read: bool, write: bool) -> Result<(), ClientError> {
         crate::replay::displaced::finish(self).await?;
+        if write && self.shards.may_need_share(cred, ino) {
+            Box::pin(self.shards.check_share(cred, ino, false)).await?;
+        }
         let is_silent = read && write && self.may_open_silently(cred, ino);
         self.open_as(cred, ino, read, write && !is_silent).await?;
         if read && write {

@@ -32,9 +32,12 @@ pub(crate) fn may_use_group(cred: &Cred, gid: u32) -> bool {
 }
 
 /// Whether an inode's mode and access ACL give a user other than root the bits `want` of `rwx`. `acl` is the value of
-/// its extended attribute, or empty.
+/// its extended attribute, or empty. A caller whose groups [only the kernel knows](Cred::checked_by_kernel) may be in any.
 pub fn mode_permits(attr: &forebay_types::Attr, acl: &[u8], cred: &Cred, want: u16) -> bool {
-    crate::namespace::acl::decode(acl).is_ok_and(|acl| grants(attr, acl.as_ref(), cred, want))
+    let Ok(acl) = crate::namespace::acl::decode(acl) else { return false };
+    let groups = acl.iter().flat_map(|acl| &acl.groups).map(|(gid, _)| *gid).chain([attr.gid]);
+    let member = cred.is_checked_by_kernel().then(|| Cred::of_user(cred.uid, cred.gid, groups));
+    member.iter().chain([cred]).any(|cred| grants(attr, acl.as_ref(), cred, want))
 }
 
 fn grants(attr: &forebay_types::Attr, acl: Option<&forebay_types::Acl>, cred: &Cred, want: u16) -> bool {

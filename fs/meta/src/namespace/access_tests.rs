@@ -93,3 +93,15 @@ fn umask_applies_without_a_default_acl() {
     assert_eq!(mode(&other, FileKind::Regular), 0o750, "no set-group-id for a group one is not in");
     assert_eq!(mode(&other, FileKind::Directory), 0o2750);
 }
+
+#[test]
+fn a_caller_with_unknown_groups_gets_the_rights_of_any_group_unless_it_is_named() {
+    let attr = inode(FileKind::Directory, 0o770, 1, 1).attr;
+    let acl = Acl { owner: 7, users: vec![(2, 5)], group: 0, groups: vec![(9, 7)], mask: Some(7), other: 0 };
+    let may_write = |cred: Cred| mode_permits(&attr, &crate::namespace::acl::encode(&acl), &cred, WRITE);
+    let user = |uid| Cred::of_user(uid, uid, []);
+    assert_eq!(
+        [user(3), user(3).checked_by_kernel(), user(2).checked_by_kernel()].map(may_write),
+        [false, true, false]
+    );
+}

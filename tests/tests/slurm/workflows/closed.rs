@@ -50,6 +50,12 @@ for from in wide bobs open; do
     alice sh -ec "umask 0; cp -a $from/. $w; echo later >$w/$from"
     says '^default:user:bob:r-x' getfacl -p $w; refused denied as_user bob sh -c "echo bob >>$w/$from"
 done
+alice sh -ec "umask 0; mkdir -p lax/d; echo kept >lax/d/f; cp -a lax/d $w/"; same "$(stat -c %a $w/d{,/f} | xargs)" '777 666'
+changes=('echo bob >>f' 'truncate -s 0 f' 'touch f' 'setfattr -n user.a -v b f' 'touch new' 'mkdir sub' 'ln f l' 'mv f g')
+for change in "${changes[@]}" 'rm f'; do refused denied as_user bob sh -c "cd $w/d; $change"; done
+same "$(as_user bob cat $w/d/f)" kept; alice forebay workspace share copied --user bob --write
+alice cp -a lax/d $w/e; within 10 as_user bob touch $w/e/f
+for change in "${changes[@]}" 'rm g'; do as_user bob sh -c "cd $w/e; $change"; done
 alice setfacl -x u:bob $w; refused denied as_user bob cat $w/f
 "#;
 
