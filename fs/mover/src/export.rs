@@ -163,13 +163,16 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
     let url = format!("{}{slash}", tier.url(&keys.file("")).trim_end_matches('/'));
     work.task.set_destination(url.clone());
     let overwrites = to.conflict == Conflict::Overwrite;
-    let mut claim = ExportClaim { url: url.clone(), overwrites, is_job_output: !to.id.is_empty() };
+    // The stager orders the outputs of jobs itself, but only by the URLs that it has been given.
+    let claim = |path: String| ExportClaim { is_job_output: !to.id.is_empty() && path == url, url: path, overwrites };
+    let mut claims = vec![claim(url.clone())];
     // Hosts of the previous release claim the URL as it was given.
     if let Some(directory) = tier.as_user(None).directory().filter(|_| work.stores.cluster().level() >= Level::NEWEST) {
         let key = &keys.file("");
-        claim.url = name::trim(&work.retry(|| directory.clone().real_url(key)).await?).to_owned() + slash;
+        let urls = work.retry(|| directory.clone().real_urls(key)).await?;
+        claims = urls.into_iter().map(|url| claim(url + slash)).collect();
     }
-    Box::pin(turns::wait(work, claim, to.tag == Delivery::COMMAND_TAG)).await?;
+    Box::pin(turns::wait(work, &url, claims, to.tag == Delivery::COMMAND_TAG)).await?;
     let mut survey = Box::pin(source.survey()).await?;
     if !to.is_of_job() {
         let (shown, inodes) = (if path.is_empty() { "the source" } else { path }, &survey.inodes);
@@ -209,7 +212,7 @@ pub(crate) async fn export(work: &Work, source: &Source<'_>, path: &str, to: &Ex
     if !work.task.has_failures() {
         Box::pin(export.outdate_neighbours(&destination, source.kind() == FileKind::Directory, &replaced)).await?;
         if to.conflict == Conflict::Fail && !Box::pin(destination.creates_atomically(largest_bytes)).await {
-            let turn = turns::wait(work, turns::to_create(&url), to.tag == Delivery::COMMAND_TAG);
+            let turn = turns::wait(work, &url, vec![turns::to_create(&url)], to.tag == Delivery::COMMAND_TAG);
             Box::pin(destination.while_begun(turn)).await?;
         }
         let how = Upload { tier: to.tier, as_user: to.as_user.clone(), overwrites, writer: to.writer() };

@@ -10,7 +10,7 @@ use forebay_wire::map::{ClusterMap, TierEntry};
 /// A tier that takes longer counts as unrelated. Otherwise one dead file server would stop the exports to all others.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A tier's root and the directories above it: each one's device and inode, and the root's key below it.
+/// A tier's root and the directories above it, on any path to it: each one's device and inode, and the root's key below it.
 type Ancestors = Vec<((u64, u64), String)>;
 
 /// A directory that has the prefix `ours` in one tier, and `theirs` in `tier`.
@@ -30,12 +30,12 @@ impl Overlap {
 async fn ancestors(tier: &TierEntry) -> Option<Ancestors> {
     let path = tier.url.strip_prefix("file://")?.to_owned();
     let look = move || {
-        let root = std::fs::canonicalize(path).ok()?;
-        let describe = |dir: &Path| {
+        let paths = forebay_object::file::paths_to(&std::fs::canonicalize(path).ok()?);
+        let describe = |root: &Path, dir: &Path| {
             let (found, below) = (dir.metadata().ok()?, root.strip_prefix(dir).ok()?.to_str()?);
             Some(((found.dev(), found.ino()), if below.is_empty() { String::new() } else { format!("{below}/") }))
         };
-        root.ancestors().map(describe).collect()
+        paths.iter().flat_map(|root| root.ancestors().map(move |dir| describe(root, dir))).collect()
     };
     tokio::time::timeout(TIMEOUT, tokio::task::spawn_blocking(look)).await.ok()?.ok()?
 }

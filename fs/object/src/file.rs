@@ -14,6 +14,7 @@ mod access;
 mod identity;
 mod link;
 mod modes;
+mod mounts;
 mod partial;
 mod path;
 mod put;
@@ -33,6 +34,7 @@ use forebay_wire::tier::{TierError, TierUser};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
+pub use self::mounts::paths_to;
 use self::version::{ctime_ns, etag_of, has_same_size, is_copy};
 pub(crate) use self::version::{has_ctime, with_ctime};
 pub use self::version::{has_same_owner, is_same_file, with_owner};
@@ -77,10 +79,15 @@ impl FileTier {
         format!("file://{}", name::join(&self.root.to_string_lossy(), key))
     }
 
-    /// The URL of `key` without the symlinks that lead to the tier's root.
-    pub async fn real_url(self: Arc<Self>, key: &str) -> Result<String, TierError> {
-        let root = self.block("", |tier| Ok(tier.root.canonicalize().unwrap_or_else(|_| tier.root.clone()))).await?;
-        Ok(Self { root, user: None, writer: None }.url(key))
+    /// The URLs of the [paths to](paths_to) `key`, without the symlinks that lead to the tier's root, or a final `/`.
+    pub async fn real_urls(self: Arc<Self>, key: &str) -> Result<Vec<String>, TierError> {
+        let key = key.to_owned();
+        let find = move |tier: &Self| {
+            let root = tier.root.canonicalize().unwrap_or_else(|_| tier.root.clone());
+            let path: PathBuf = root.join(key.trim_start_matches('/')).components().collect();
+            Ok(paths_to(&path).iter().map(|path| format!("file://{}", path.display())).collect())
+        };
+        self.block("", find).await
     }
 
     /// Converts an I/O error on `key` to the error that movers report.

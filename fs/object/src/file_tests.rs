@@ -270,7 +270,7 @@ async fn a_tier_behind_a_symlink_has_the_real_urls_of_its_target() {
     let (dir, tier) = tier();
     symlink(".", dir.path().join("alias")).unwrap();
     let alias = Arc::new(FileTier::open(dir.path().join("alias").to_str().unwrap()).unwrap());
-    assert_eq!(alias.real_url("a/b").await, tier.directory().unwrap().real_url("a/b").await);
+    assert_eq!(alias.real_urls("a/b").await, tier.directory().unwrap().real_urls("a/b/").await);
 }
 
 #[tokio::test]

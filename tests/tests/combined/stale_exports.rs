@@ -1,7 +1,7 @@
 //! An earlier export does not replace later results, even if it is slow or its requester has left it behind.
 
-use forebay_tests::Mounted;
 use forebay_tests::logs::provoked;
+use forebay_tests::{Mounted, User};
 use nix::sys::signal::Signal;
 
 use crate::scenario::{run, start};
@@ -84,13 +84,17 @@ fn exports_that_overwrite_one_place_take_turns() {
     let at = start();
     let script = |text: &str| run(&at, &format!("FILES=3 PLACES=$(seq 6)\n{text}"));
     script(BLOCKED_FILES);
+    script("mkdir -p $COLD/out/3 $COLD/bound/3");
+    for host in at.cluster.hosts() {
+        host.shell(&User::root(), "cd /run/lab/cold; mount --bind out/3 bound/3").unwrap();
+    }
     script(
         r#"
-start() { (fb fs export demo /$1 file://$COLD/out/$n/$2 --conflict overwrite && touch $T/$1.done$n) &>$T/$1.log$n & }
+start() { (fb fs export demo /$1 file://$COLD/${3:-out}/$n/$2 --conflict overwrite && touch $T/$1.done$n) &>$T/$1.log$n & }
 for n in $PLACES; do start old inner/; done
 for n in $PLACES; do within 60 grep -q retrying $T/old.log$n; done
 mkdir $M/outer; cp -r $M/new $M/outer/inner
-for n in 1 2 3; do start new inner/; done
+for n in 1 2; do start new inner/; done; n=3; start new inner/ bound
 for n in 4 5 6; do start outer ''; done
 for log in $T/new.log{1,2,3} $T/outer.log{4,5,6}; do within 60 grep -q 'is held by another export' $log; done
 fb fs export demo /new file://$COLD/out/1/inner2/ --conflict overwrite

@@ -36,18 +36,18 @@ impl Claims {
         any_collides(&mut lock(&self.0), claim)
     }
 
-    /// Notes a claim, unless it collides with one. Returns whether it was noted.
-    fn add(&self, task: &Arc<Task>, claim: &ExportClaim) -> bool {
+    /// Notes claims, unless one of them collides with another export's. Returns whether they were noted.
+    fn add(&self, task: &Arc<Task>, claims: &[ExportClaim]) -> bool {
         let mut all = lock(&self.0);
-        let is_free = !any_collides(&mut all, claim);
+        let is_free = !claims.iter().any(|claim| any_collides(&mut all, claim));
         if is_free {
-            all.push((task.clone(), claim.clone()));
+            all.extend(claims.iter().map(|claim| (task.clone(), claim.clone())));
         }
         is_free
     }
 
-    fn withdraw(&self, task: &Arc<Task>, claim: &ExportClaim) {
-        lock(&self.0).retain(|(owner, own)| !Arc::ptr_eq(owner, task) || own != claim);
+    fn withdraw(&self, task: &Arc<Task>, claims: &[ExportClaim]) {
+        lock(&self.0).retain(|(owner, own)| !Arc::ptr_eq(owner, task) || !claims.contains(own));
     }
 }
 
@@ -71,25 +71,35 @@ pub(super) fn to_create(url: &str) -> ExportClaim {
     ExportClaim { url: format!("new objects in {url}"), overwrites: true, is_job_output: false }
 }
 
-/// Waits until the task has its claim. With `reports_wait`, its progress shows meanwhile that another export has the
-/// place. The stager's tasks do not show that, because it would count a long wait as a failure of the store.
-pub(super) async fn wait(work: &Work, claim: ExportClaim, reports_wait: bool) -> Result<(), TierError> {
+/// Waits until the task has a claim for each path to `url`. With `reports_wait`, its progress shows meanwhile that another
+/// export has the place. The stager's tasks do not show that, because it would count a long wait as a failure of the store.
+pub(super) async fn wait(
+    work: &Work,
+    url: &str,
+    wanted: Vec<ExportClaim>,
+    reports_wait: bool,
+) -> Result<(), TierError> {
     let (claims, mut _retrying) = (&work.stores.export_claims, None);
     if let Some(lease) = &work.task.lease {
         lease.require_contact();
     }
     loop {
-        let is_free = if claims.add(&work.task, &claim) { is_free_elsewhere(work, &claim).await } else { Ok(false) };
+        let mut is_free = Ok(claims.add(&work.task, &wanted));
+        for claim in &wanted {
+            if matches!(is_free, Ok(true)) {
+                is_free = is_free_elsewhere(work, claim).await;
+            }
+        }
         let reason = match is_free {
             Ok(true) => return Ok(()),
             Ok(false) => {
                 // The other export's URL may name files that this user cannot see.
                 let holder = "another export there, above it or below it: waiting for that to end".to_owned();
-                reports_wait.then(|| TierError::Held { path: claim.url.clone(), holder })
+                reports_wait.then(|| TierError::Held { path: url.to_owned(), holder })
             }
             Err(error) => Some(error),
         };
-        claims.withdraw(&work.task, &claim);
+        claims.withdraw(&work.task, &wanted);
         _retrying = reason.map(|reason| work.task.retrying(reason));
         // No host reports the end of a claim. The delay is random, so that two exports do not keep finding each other.
         tokio::time::sleep(RETRY_AFTER + JITTER * spread::new_id()?.0[0].into()).await;

@@ -31,14 +31,14 @@ fn two_job_outputs_or_two_exports_that_replace_nothing_do_not_collide() {
 
 #[test]
 fn a_claim_lasts_until_it_is_withdrawn_or_its_task_ends() {
-    let (claims, place) = (Claims::default(), claim("file:///a/", true, false));
+    let (claims, place) = (Claims::default(), [claim("file:///a/", true, false), claim("file:///a/b", true, false)]);
     let (first, second) = (Arc::new(Task::new(0)), Arc::new(Task::new(0)));
     assert!(claims.add(&first, &place));
     assert!(!claims.add(&second, &place));
     claims.withdraw(&second, &place);
-    assert!(claims.collide_with(&place));
+    assert!(claims.collide_with(&place[0]));
     claims.withdraw(&first, &place);
     assert!(claims.add(&second, &place));
     second.end(Outcome::Cancelled);
-    assert!(!claims.collide_with(&place));
+    assert!(!claims.collide_with(&place[0]));
 }
