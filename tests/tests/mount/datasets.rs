@@ -115,8 +115,11 @@ fn a_lock_excludes_other_nodes_and_the_main_mount(at: &Mounted) {
     let (node, signal) = (at.client(0), at.lab.shared().join("locked"));
     let _holder = node.command("/bin/bash").args(["-euc", &hold]).spawn(&node.log_path("holder")).unwrap();
     alice(at, &format!("until [ -e {LOCKED} ]; do sleep 0.1; done"));
-    for path in [SET, OLD_PATH] {
-        assert_eq!(alice(at, &format!("flock -sn {path}/run.sh true || echo $?")), "1\n", "{path}");
+    for before in ["true", "forebay local restart"] {
+        node.shell(&User::root(), before).unwrap();
+        for path in [SET, OLD_PATH] {
+            assert_eq!(alice(at, &format!("flock -sn {path}/run.sh true || echo $?")), "1\n", "{path} after {before}");
+        }
     }
     std::fs::remove_file(signal).unwrap();
     alice(at, &format!("flock {SET}/run.sh true"));

@@ -21,7 +21,7 @@ fn start() -> Mounted {
 
 /// A script that runs one command per input line and prints each result.
 const HAND: &str = r#"
-import errno, fcntl, mmap, os, signal, struct, subprocess, sys
+import contextlib, errno, fcntl, mmap, os, signal, struct, subprocess, sys
 fds, maps = {}, {}
 def stop(*_): raise OSError(errno.EINTR, "")
 signal.signal(signal.SIGUSR1, stop)
@@ -69,6 +69,13 @@ def do(words):
         os.chmod(rest[0], 0o755)
     elif what == "run": fds[rest[0]] = subprocess.Popen(["sleep", "600"], executable=f"./{rest[0]}")
     elif what == "end": fds[rest[0]].kill(); fds.pop(rest[0]).wait()
+    elif what == "flicker":
+        while not os.path.exists("steady"):
+            with contextlib.suppress(FileExistsError): os.link(*rest)
+            with contextlib.suppress(FileNotFoundError): os.unlink(rest[1])
+    elif what == "overwrite":
+        for _ in range(200):
+            with contextlib.suppress(OSError): os.close(os.open(rest[0], os.O_CREAT | os.O_WRONLY | os.O_TRUNC))
     elif what == "truncate": os.truncate(rest[0], 0)
     elif what == "pid": return str(os.getpid())
     elif what == "pause": os.kill(int(rest[0]), signal.SIGSTOP)
@@ -178,6 +185,14 @@ fn data_changes_are_visible_on_the_other_node() {
         assert_eq!(other.asks("run tool"), "ETXTBSY");
         one.does("close w");
     }
+    // The kernel sends a create for an existing file only if its name has appeared since the lookup.
+    let size = one.asks("size tool");
+    other.does("run tool");
+    other.tell("flicker tool name");
+    one.does("overwrite name");
+    one.does("mkdir steady");
+    assert_eq!((other.answer(), one.asks("size tool")), ("ok".to_owned(), size));
+    other.does("end tool");
 }
 
 /// Both nodes buffer their records, which share pages. Nothing is synced or closed before it is checked.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use forebay_types::{Cred, Errno, FileKind, InodeId, ShardId};
-use forebay_wire::meta::{MetaReply, MutateOp, ReadOp, RenameHow, SetAttr, SetTime};
+use forebay_wire::meta::{MetaReply, MutateOp, NewNode, ReadOp, RenameHow, SetAttr, SetTime};
 
 use super::world::{FS, World, entry, make};
 use crate::Applied;
@@ -100,6 +100,9 @@ fn a_file_is_replaced_only_while_it_is_unchanged_and_has_no_writer() {
     world.hosts[usize::from(old.shard().0)].opens.opened(FS, writer, old);
     assert_eq!(replace(&mut world, old, content, Some(new)), Some(Errno::Busy));
     world.hosts[usize::from(old.shard().0)].opens.end_session(writer);
+    let pipe = entry(&world.ok(&ROOT, dirs[2].shard(), make(dirs[2], "pipe", NewNode::Fifo, 0o644)));
+    assert_eq!(replace(&mut world, old, content, Some(pipe)), Some(Errno::Invalid));
+    assert_eq!((world.attr(old).nlink, world.attr(pipe).nlink), (1, 1));
     assert_eq!(replace(&mut world, old, content, Some(new)), None);
     assert_eq!(replace(&mut world, old, content, None), Some(Errno::Stale));
     assert_eq!(world.attr(new).nlink, 2);
@@ -129,7 +132,7 @@ fn remote_unlink_invalidates_file_for_all_sessions() {
     let mut world = World::new(4, 13);
     let dirs = directories(&mut world);
     let (a, b) = (dirs[0], dirs[1]);
-    let file = entry(&world.ok(&ROOT, a.shard(), make(a, "file", forebay_wire::meta::NewNode::File, 0o644)));
+    let file = entry(&world.ok(&ROOT, a.shard(), make(a, "file", NewNode::File, 0o644)));
     world.ok(&ROOT, a.shard(), rename((a, "file"), (b, "file")));
     world.settle();
     world.applied.clear();
