@@ -64,7 +64,7 @@ impl Connector {
         self.transport.traffic()
     }
 
-    /// Whether its peers move chunks with neither RDMA nor TLS, so that they can
+    /// Whether its peers move chunks with neither RDMA nor encryption, so that they can
     /// [receive in place](crate::get_chunk_in_place). The latest connection for chunks decides.
     #[must_use]
     pub fn is_plain_tcp(&self) -> bool {
@@ -247,7 +247,7 @@ impl Connection {
         let send_queue = Arc::new(SendQueue::new(write));
         let ended = watch::Sender::new(false);
         let shared = Arc::new(Shared { address: address.to_owned(), waiting: Mutex::default(), ended });
-        let reader = tokio::spawn(read_replies(FrameReader::new(read, version), shared.clone()));
+        let reader = tokio::spawn(read_replies(read.into_frames(version), shared.clone()));
         let writer = tokio::spawn(write_requests(send_queue.clone(), shared.clone()));
         let tasks = [reader.abort_handle(), writer.abort_handle()];
         let (next_id, permits) = (AtomicU64::new(1), Semaphore::new(IN_FLIGHT));

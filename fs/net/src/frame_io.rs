@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use crate::in_place::Landing;
 use crate::payload::Payload;
+use crate::seal::records::Opener;
 use crate::stream::ReadHalf;
 
 /// Maximum number of frames in one write.
@@ -141,14 +142,16 @@ pub(crate) struct Pending {
 pub(crate) struct FrameReader<R> {
     io: R,
     version: u16,
+    /// Present if the stream is in sealed records.
+    opener: Option<Opener>,
     buffer: BytesMut,
     /// The most bytes that one read adds to the buffer.
     fill_bytes: usize,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(crate) fn new(io: R, version: u16) -> Self {
-        Self { io, version, buffer: BytesMut::with_capacity(BUFFER_BYTES), fill_bytes: usize::MAX }
+    pub(crate) fn new(io: R, version: u16, opener: Option<Opener>) -> Self {
+        Self { io, version, opener, buffer: BytesMut::with_capacity(BUFFER_BYTES), fill_bytes: usize::MAX }
     }
 
     /// Returns the stream, discarding any buffered data.
@@ -195,7 +198,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if left == 0 {
                 return Ok(part.freeze());
             }
-            let got = if left > BUFFER_BYTES {
+            let got = if left > BUFFER_BYTES && self.opener.is_none() {
                 self.io.read_buf(&mut (&mut part).limit(left)).await?
             } else {
                 self.fill().await?
@@ -213,14 +216,23 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
         let pool = BufferPool::global();
         let mut payload = pool.take(len);
-        let have = self.buffer.len().min(len);
-        payload.extend_from_slice(&self.buffer[..have]);
-        self.buffer.advance(have);
-        pool.count_copy(have);
         while payload.len() < len {
-            match self.io.read(payload.unfilled()).await? {
-                0 => return Err(cut_short()),
-                got => payload.advance(got),
+            if !self.buffer.is_empty() {
+                let have = self.buffer.len().min(len - payload.len());
+                payload.extend_from_slice(&self.buffer[..have]);
+                self.buffer.advance(have);
+                pool.count_copy(have);
+                continue;
+            }
+            let got = match &mut self.opener {
+                Some(opener) => opener.read(&mut self.io, payload.unfilled()).await?,
+                None => Some(self.io.read(payload.unfilled()).await?),
+            };
+            match got {
+                Some(0) => return Err(cut_short()),
+                Some(got) => payload.advance(got),
+                // The record also holds the start of the next frame.
+                None => _ = self.fill().await?,
             }
         }
         Ok(payload.freeze())
@@ -228,6 +240,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// Reads the available data into the buffer.
     async fn fill(&mut self) -> io::Result<usize> {
+        if let Some(opener) = &mut self.opener {
+            return opener.append(&mut self.io, &mut self.buffer).await;
+        }
         if self.buffer.capacity() - self.buffer.len() < HEADER_BYTES || self.buffer.is_empty() {
             self.buffer.reserve(BUFFER_BYTES - self.buffer.len().min(BUFFER_BYTES));
         }
@@ -242,7 +257,8 @@ impl FrameReader<ReadHalf> {
         pending: &Pending,
         landing: &Landing,
     ) -> Result<(Bytes, Bytes), ReadError> {
-        if pending.header.payload_bytes as usize != landing.len || self.io.plain_socket().is_none() {
+        let is_clear = self.opener.is_none() && self.io.plain_socket().is_some();
+        if pending.header.payload_bytes as usize != landing.len || !is_clear {
             return self.parts(pending).await;
         }
         self.fill_bytes = IN_PLACE_BUFFER_BYTES;
@@ -279,7 +295,7 @@ fn stalled_message() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "the peer stopped in the middle of a message")
 }
 
-fn cut_short() -> io::Error {
+pub(crate) fn cut_short() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed in the middle of a message")
 }
 

@@ -21,7 +21,7 @@ async fn frames_of_every_size_round_trip() {
         drop(near);
     };
     let read = async {
-        let mut from = FrameReader::new(far, VERSION);
+        let mut from = FrameReader::new(far, VERSION, None);
         for frame in &frames {
             let pending = from.header().await.unwrap().unwrap();
             let (body, payload) = from.parts(&pending).await.unwrap();
@@ -38,7 +38,7 @@ async fn corrupt_or_truncated_frames_are_errors() {
     let mut raw = Vec::new();
     write_frames(&mut raw, [frame(1, 100, 5000)].iter()).await.unwrap();
     for cut in [1, HEADER_BYTES, HEADER_BYTES + 99, HEADER_BYTES + 100, raw.len() - 1] {
-        let mut from = FrameReader::new(&raw[..cut], VERSION);
+        let mut from = FrameReader::new(&raw[..cut], VERSION, None);
         let end = async {
             let pending = from.header().await?.unwrap();
             from.parts(&pending).await
@@ -46,7 +46,7 @@ async fn corrupt_or_truncated_frames_are_errors() {
         assert!(matches!(end.await, Err(ReadError::Io(e)) if e.kind() == io::ErrorKind::UnexpectedEof), "{cut}");
     }
     raw[HEADER_BYTES + 50] ^= 1;
-    let mut from = FrameReader::new(&raw[..], VERSION);
+    let mut from = FrameReader::new(&raw[..], VERSION, None);
     let pending = from.header().await.unwrap().unwrap();
     assert!(matches!(from.parts(&pending).await, Err(ReadError::Frame(FrameError::Checksum))));
 }

@@ -59,7 +59,7 @@ pub struct Endpoint {
 pub(crate) enum Purpose {
     /// Any request. It always stays under TLS.
     General,
-    /// Only chunk requests. On a trusted network it leaves TLS after the greetings.
+    /// Only chunk requests. It leaves TLS after the greetings, and is sealed unless the network is trusted.
     Chunks,
 }
 
@@ -107,11 +107,11 @@ pub(crate) struct Connected {
     pub halves: (ReadHalf, WriteHalf),
     pub them: Endpoint,
     pub version: u16,
-    /// The secret with which both ends prove an RDMA link.
+    /// The secret with which both ends prove and seal an RDMA link.
     pub link_key: ClusterKey,
     /// False if the host has proved another key than its current one to a credential.
     pub is_current_key: bool,
-    /// Whether it has left TLS.
+    /// Whether its frames are in clear text.
     pub is_clear: bool,
 }
 
@@ -125,7 +125,7 @@ pub(crate) struct Accepted {
     pub link_key: ClusterKey,
     pub credential: Option<u32>,
     pub purpose: Purpose,
-    /// Whether it has left TLS.
+    /// Whether its frames are in clear text.
     pub is_clear: bool,
 }
 

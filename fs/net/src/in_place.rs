@@ -4,7 +4,8 @@
 //! [`Landing`] and never waits, and the caller empties the landing under that lock when it ends or is dropped. The reader
 //! then discards the rest of the payload, and the connection stays usable.
 //!
-//! Only plain TCP does this. TLS decrypts in its own memory, and an RDMA write cannot be withdrawn without ending the link.
+//! Only clear TCP does this. Encrypted data must be authenticated where no other process can see or change it, and an RDMA
+//! write cannot be withdrawn without ending the link.
 
 use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

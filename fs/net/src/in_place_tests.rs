@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
 use super::*;
-use crate::frame_io::{Frame, FrameReader, write_frames};
+use crate::frame_io::{Frame, write_frames};
 use crate::socket::{TcpListener, TcpStream};
 
 const PAYLOAD_BYTES: usize = 40_000;
@@ -40,8 +40,8 @@ async fn nothing_is_written_after_the_caller_has_left_and_the_next_reply_is_inta
     let address = listener.local_addr().unwrap().to_string();
     let near = TcpStream::connect(address.as_str()).await.unwrap();
     let (mut far, _) = listener.accept().await.unwrap();
-    let (read_half, _write_half) = crate::stream::split(near, None);
-    let mut from = FrameReader::new(read_half, VERSION);
+    let (read_half, _write_half) = crate::stream::split(near, crate::stream::Protection::Clear);
+    let mut from = read_half.into_frames(VERSION);
 
     let payload: Bytes = (0..PAYLOAD_BYTES).map(|n| (n % 251) as u8).collect();
     let frame = Frame::new(VERSION, Service::Chunk, Kind::Reply, 1, Duration::ZERO, vec![7], payload.clone()).unwrap();

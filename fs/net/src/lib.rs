@@ -5,7 +5,8 @@
 //! ([`NetError`]). A caller holds a [`Peer`] for each address; a host runs one [`Server`].
 //!
 //! A connection starts with TLS and the [`handshake`], followed by frames ([`forebay_wire::frame`]) in both
-//! directions: requests from the side that connected, and replies, in any order, from the other.
+//! directions: requests from the side that connected, and replies, in any order, from the other. Connections and links
+//! for chunks then leave TLS, and are sealed with keys exported from it.
 //!
 //! Chunk reads and writes ([`call_chunk`]) prefer an RDMA link after [`Connector::use_rdma`], and are repeated over
 //! TCP if it fails.
@@ -31,6 +32,7 @@ pub mod metrics;
 mod payload;
 mod peer;
 mod rdma;
+mod seal;
 mod send_queue;
 mod server;
 #[cfg(feature = "simulation")]

@@ -37,6 +37,8 @@ const LINGER: Duration = Duration::from_secs(1);
 const RECONNECT_TIME: Duration = Duration::from_secs(15);
 /// Pause after a failed accept, as when descriptors have run out. Nothing signals when one is free again.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// The first protocol version that encrypts RDMA links.
+const SEALED_LINKS_VERSION: u16 = 22;
 
 /// A server's resource limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -251,10 +253,10 @@ struct ConnectionState {
     link_key: ClusterKey,
     /// Dropping it ends the RDMA links that were offered on this connection.
     open: watch::Sender<()>,
-    /// Whether an RDMA link may have been offered on it.
-    has_links: AtomicBool,
+    /// Whether a clear RDMA link may have been offered on it.
+    has_clear_links: AtomicBool,
     purpose: Purpose,
-    /// Whether it has left TLS.
+    /// Whether its frames are in clear text.
     is_clear: bool,
 }
 
@@ -263,7 +265,7 @@ impl ConnectionState {
     async fn until_protection_changes(&self) {
         let is_outdated = |clear: &ClearChunks| {
             (self.purpose == Purpose::Chunks && clear.over_tcp != self.is_clear)
-                || (self.has_links.load(SeqCst) && !clear.over_rdma)
+                || (self.has_clear_links.load(SeqCst) && !clear.over_rdma)
         };
         let has_changed = self.shared.handler.clear_chunks().wait_for(is_outdated).await.is_ok();
         if !has_changed {
@@ -287,9 +289,10 @@ async fn serve(
     let mut writer = JoinSet::new();
     writer.spawn(write_replies(outgoing, write, broken.clone()));
     let mut handlers = JoinSet::new();
-    let mut from = FrameReader::new(read, peer.version);
-    let (open, has_links) = (watch::Sender::new(()), AtomicBool::new(false));
-    let line = ConnectionState { peer, shared, answers, broken, reached, link_key, open, has_links, purpose, is_clear };
+    let mut from = read.into_frames(peer.version);
+    let (open, has_clear_links) = (watch::Sender::new(()), AtomicBool::new(false));
+    let line =
+        ConnectionState { peer, shared, answers, broken, reached, link_key, open, has_clear_links, purpose, is_clear };
     let intact = tokio::select! {
         () = stopped(&mut stopping) => true,
         () = retired => {
@@ -325,6 +328,9 @@ async fn serve(
 fn tell(peer: &PeerInfo, error: &ReadError) {
     match error {
         ReadError::Frame(error) => tracing::warn!(addr = %peer.addr, name = peer.name, %error, "connection closed"),
+        ReadError::Io(error) if error.kind() == io::ErrorKind::InvalidData => {
+            tracing::warn!(addr = %peer.addr, name = peer.name, %error, "connection closed");
+        }
         ReadError::Io(error) => tracing::debug!(addr = %peer.addr, name = peer.name, %error, "connection lost"),
     }
 }
@@ -383,12 +389,12 @@ async fn offer_link(
     permits: RequestPermits,
     handlers: &mut JoinSet<()>,
 ) -> Result<(), FrameError> {
-    let is_allowed = line.shared.handler.clear_chunks().borrow().over_rdma;
-    let (offer, ticket) = if is_allowed {
-        line.has_links.store(true, SeqCst);
-        line.shared.rdma.offer(line.reached, line.link_key.clone())
+    let is_sealed = !line.shared.handler.clear_chunks().borrow().over_rdma;
+    let (offer, ticket) = if !is_sealed || line.peer.version >= SEALED_LINKS_VERSION {
+        line.has_clear_links.fetch_or(!is_sealed, SeqCst);
+        line.shared.rdma.offer(line.reached, line.link_key.clone(), is_sealed)
     } else {
-        let reason = "RDMA carries file data in clear text; if the fabric is trusted, an administrator allows that with \
+        let reason = "this release cannot encrypt RDMA; upgrade it, or trust the fabric with \
                       'forebay cluster auth enforce --rdma-plain'";
         (Offer::Unavailable { reason: reason.to_owned() }, None)
     };

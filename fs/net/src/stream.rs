@@ -1,4 +1,4 @@
-//! The two halves of a connection, with or without TLS.
+//! The two halves of a connection, under TLS, sealed or clear.
 //!
 //! Under TLS both halves share one session, behind a lock that is never held while waiting. A write needs only a shared
 //! reference, so that a caller can send its frame without waking the connection's task.
@@ -11,6 +11,9 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio_rustls::rustls::Connection;
 
+use crate::frame_io::FrameReader;
+use crate::seal::Ciphers;
+use crate::seal::records::{Opener, Sealer};
 use crate::socket::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
 
 /// The most ciphertext that one system call reads, and that waits to be written.
@@ -18,29 +21,53 @@ const BUFFER_BYTES: usize = 128 << 10;
 
 type Session = Arc<Mutex<Connection>>;
 
-fn lock(session: &Session) -> MutexGuard<'_, Connection> {
-    session.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// How the frames of a connection travel.
+pub(crate) enum Protection {
+    Tls(Box<Connection>),
+    Sealed(Box<Ciphers>),
+    Clear,
 }
 
 /// Splits a connection whose handshake has ended.
-pub(crate) fn split(stream: TcpStream, mut session: Option<Connection>) -> (ReadHalf, WriteHalf) {
-    session.iter_mut().for_each(|session| session.set_buffer_limit(Some(BUFFER_BYTES)));
-    let ((read, write), session) = (stream.into_split(), session.map(|session| Arc::new(Mutex::new(session))));
-    let read = ReadHalf { socket: read, session: session.clone(), ciphertext: Vec::new(), decrypted_bytes: 0 };
-    (read, WriteHalf { socket: write, session })
+pub(crate) fn split(stream: TcpStream, protection: Protection) -> (ReadHalf, WriteHalf) {
+    let (session, opener, sealer) = match protection {
+        Protection::Tls(mut session) => {
+            session.set_buffer_limit(Some(BUFFER_BYTES));
+            (Some(Arc::new(Mutex::new(*session))), None, None)
+        }
+        Protection::Sealed(ciphers) => {
+            let Ciphers { sending, receiving } = *ciphers;
+            (None, Some(Opener::new(receiving)), Some(Mutex::new(Sealer::new(sending))))
+        }
+        Protection::Clear => (None, None, None),
+    };
+    let (read, write) = stream.into_split();
+    let read = ReadHalf { socket: read, session: session.clone(), opener, ciphertext: Vec::new(), decrypted_bytes: 0 };
+    (read, WriteHalf { socket: write, session, sealer })
 }
 
 /// The half that reads.
 pub(crate) struct ReadHalf {
     socket: OwnedReadHalf,
     session: Option<Session>,
+    /// It moves to the frames' reader, which knows where each record belongs. Reading this half yields the records.
+    opener: Option<Opener>,
     /// It has no memory while the connection is idle.
     ciphertext: Vec<u8>,
     decrypted_bytes: usize,
 }
 
 impl ReadHalf {
-    /// The socket, if its bytes are those of the frames.
+    pub fn into_frames(mut self, version: u16) -> FrameReader<Self> {
+        let opener = self.opener.take();
+        FrameReader::new(self, version, opener)
+    }
+
+    /// The socket, unless it is under TLS.
     pub fn plain_socket(&self) -> Option<&tokio::net::TcpStream> {
         crate::socket::of_kernel(&self.socket).filter(|_| self.session.is_none())
     }
@@ -70,7 +97,7 @@ fn decrypt(session: &mut Connection, ciphertext: &mut &[u8], to: &mut ReadBuf<'_
 
 impl AsyncRead for ReadHalf {
     fn poll_read(self: Pin<&mut Self>, task: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { socket, session, ciphertext, decrypted_bytes } = self.get_mut();
+        let Self { socket, session, ciphertext, decrypted_bytes, .. } = self.get_mut();
         let Some(session) = session else { return Pin::new(socket).poll_read(task, to) };
         loop {
             let (room, mut rest) = (to.remaining(), &ciphertext[*decrypted_bytes..]);
@@ -98,6 +125,7 @@ impl AsyncRead for ReadHalf {
 pub(crate) struct WriteHalf {
     socket: OwnedWriteHalf,
     session: Option<Session>,
+    sealer: Option<Mutex<Sealer>>,
 }
 
 /// A socket that fails instead of blocking.
@@ -127,8 +155,11 @@ impl WriteHalf {
         Ok(())
     }
 
-    /// Accepts as many bytes as it can without blocking. Under TLS some may stay [unsent](Self::has_unsent).
+    /// Accepts as many bytes as it can without blocking. If they are encrypted, some may stay [unsent](Self::has_unsent).
     pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        if let Some(sealer) = &self.sealer {
+            return lock(sealer).write(&mut NonBlocking(&self.socket), slices);
+        }
         let Some(session) = &self.session else { return self.socket.try_write_vectored(slices) };
         let mut session = lock(session);
         self.send(&mut session)?;
@@ -141,10 +172,12 @@ impl WriteHalf {
     /// Whether accepted bytes are waiting for [`Self::try_flush`].
     pub fn has_unsent(&self) -> bool {
         self.session.as_ref().is_some_and(|session| lock(session).wants_write())
+            || self.sealer.as_ref().is_some_and(|sealer| lock(sealer).has_unsent())
     }
 
     /// Sends the accepted bytes, without blocking.
     pub fn try_flush(&self) -> io::Result<()> {
+        self.sealer.as_ref().map_or(Ok(()), |sealer| lock(sealer).flush(&mut NonBlocking(&self.socket)))?;
         self.session.as_ref().map_or(Ok(()), |session| self.send(&mut lock(session)))
     }
 
@@ -175,7 +208,7 @@ impl AsyncWrite for WriteHalf {
         task: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.session.is_none() {
+        if self.session.is_none() && self.sealer.is_none() {
             return Pin::new(&mut self.socket).poll_write_vectored(task, slices);
         }
         self.poll_attempt(task, || self.try_write_vectored(slices))

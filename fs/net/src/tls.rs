@@ -6,8 +6,9 @@
 //!                        and if that is 1:  role (1)  name length (1)  name  count (1)  the host's public keys (32 each)
 //! ```
 //!
-//! A connector adds 128 to its role if it will send only chunk requests. On a trusted network it then gets the verdict 4
-//! in place of 1, and the frames follow in clear text. Neither side has anything else in flight at that point.
+//! A connector adds 128 to its role if it will send only chunk requests. In place of 1 it then gets the verdict 5, and
+//! the frames follow in [sealed records](crate::seal::records), or on a trusted network 4, and they follow in clear text.
+//! Neither side has anything else in flight at that point.
 //!
 //! A holder of the cluster key derives its key pair from it. A credential has a pair of its own, and lists the hosts'
 //! public keys. There is no certificate authority, no expiry and no resumption.
@@ -31,23 +32,40 @@ pub(crate) use self::keys::public_key;
 use crate::error::{AuthFailure, NetError};
 use crate::handshake::{self, Accepted, Connected, Endpoint, Purpose, Refusal, Role};
 use crate::key::ClusterKey;
+use crate::seal::{Ciphers, Side};
 use crate::server::{Handler, Rejection};
 use crate::socket::TcpStream;
-use crate::stream::split;
+use crate::stream::{Protection, split};
 
 /// The first byte of a TLS handshake.
 pub(crate) const FIRST_BYTE: u8 = 0x16;
 /// The label of the exported key with which the ends of an RDMA link prove that they are those of this connection.
 const LINK_LABEL: &[u8] = b"EXPORTER-forebay-rdma-link";
+/// The label of the exported secret of a sealed connection.
+const CHUNKS_LABEL: &[u8] = b"EXPORTER-forebay-sealed-chunks";
 
 const UNKNOWN: u8 = 0;
 const ACCEPTED: u8 = 1;
 const REVOKED: u8 = 2;
 const NOT_READY: u8 = 3;
 const ACCEPTED_CLEAR: u8 = 4;
+const ACCEPTED_SEALED: u8 = 5;
+
+fn export(session: &Connection, label: &[u8]) -> io::Result<[u8; 32]> {
+    session.export_keying_material([0; 32], label, None).map_err(io::Error::other)
+}
+
+/// What follows the greetings of a connection that was accepted with `verdict`.
+fn protection(session: Connection, verdict: u8, us: Side) -> io::Result<Protection> {
+    Ok(match verdict {
+        ACCEPTED_CLEAR => Protection::Clear,
+        ACCEPTED_SEALED => Protection::Sealed(Box::new(Ciphers::new(&export(&session, CHUNKS_LABEL)?, us))),
+        _ => Protection::Tls(Box::new(session)),
+    })
+}
 
 fn link_key(session: &Connection) -> io::Result<ClusterKey> {
-    session.export_keying_material([0; 32], LINK_LABEL, None).map(ClusterKey::from_bytes).map_err(io::Error::other)
+    export(session, LINK_LABEL).map(ClusterKey::from_bytes)
 }
 
 async fn send(stream: &mut (impl AsyncWrite + Unpin), parts: &[&[u8]]) -> io::Result<()> {
@@ -100,9 +118,10 @@ pub(crate) async fn connect(
     let purpose = if version < VERSION { Purpose::General } else { purpose };
     send(&mut stream, &[&handshake::prefix(version), &handshake::encode_endpoint(us, purpose)]).await.map_err(lost)?;
     handshake::expect_version(handshake::read_version(&mut stream).await.map_err(lost)?, version, peer)?;
-    let is_clear = match stream.read_u8().await.map_err(lost)? {
+    let verdict = stream.read_u8().await.map_err(lost)?;
+    let is_clear = match verdict {
         ACCEPTED => Ok(false),
-        ACCEPTED_CLEAR if purpose == Purpose::Chunks => Ok(true),
+        ACCEPTED_CLEAR | ACCEPTED_SEALED if purpose == Purpose::Chunks => Ok(verdict == ACCEPTED_CLEAR),
         UNKNOWN => Err(fail(AuthFailure::UnknownCredential)),
         REVOKED => Err(fail(AuthFailure::Revoked)),
         NOT_READY => {
@@ -119,7 +138,7 @@ pub(crate) async fn connect(
     let is_current_key = keys::of_peer(&session).as_ref() == host_keys.first();
     key.learn_host_keys(host_keys).await;
     let link_key = link_key(&session).map_err(lost)?;
-    let halves = split(stream, (!is_clear).then_some(session));
+    let halves = split(stream, protection(session, verdict, Side::Caller).map_err(lost)?);
     Ok(Connected { halves, them, version, link_key, is_current_key, is_clear })
 }
 
@@ -166,13 +185,17 @@ pub(crate) async fn accept(
         them.role = Role::Client;
     }
     let is_clear = purpose == Purpose::Chunks && handler.clear_chunks().borrow().over_tcp;
-    let verdict = if is_clear { ACCEPTED_CLEAR } else { ACCEPTED };
+    let verdict = match purpose {
+        Purpose::General => ACCEPTED,
+        Purpose::Chunks if is_clear => ACCEPTED_CLEAR,
+        Purpose::Chunks => ACCEPTED_SEALED,
+    };
     let (us, count) = (handshake::encode_endpoint(us, Purpose::General), [public_keys.len() as u8]);
     send(&mut stream, &[&handshake::prefix(version), &[verdict], &us, &count, public_keys.as_flattened()]).await?;
     let (stream, session) = stream.into_inner();
     let session = Connection::from(session);
     let link_key = link_key(&session)?;
-    let halves = split(stream, (!is_clear).then_some(session));
+    let halves = split(stream, protection(session, verdict, Side::Host)?);
     Ok(Accepted { halves, them, version, key, link_key, credential, purpose, is_clear })
 }
 

@@ -2,7 +2,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_wire::frame::{Header, Kind, Service};
+use forebay_wire::frame::{HEADER_BYTES, Header, Kind, Service};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -115,14 +115,20 @@ async fn relay(listener: TcpListener, to: std::net::SocketAddr, seen: Arc<Mutex<
 
 #[tokio::test]
 async fn payloads_of_every_size_pass_a_relay_that_sees_none_of_them() {
+    pass_a_relay(Purpose::General).await;
+    pass_a_relay(Purpose::Chunks).await;
+}
+
+async fn pass_a_relay(purpose: Purpose) {
     const MARKER: &[u8] = b"plain marker ";
     let credential = key().new_credential("node").unwrap();
     let (server, seen) = (serve(key(), &credential, Ok(1)).await, Arc::new(Mutex::default()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let calls = async {
-        let connection =
-            Arc::new(Connector::new(credential, Role::Client, "plain marker ").connect(&address).await.unwrap());
+        let connection = Arc::new(
+            Connector::new(credential, Role::Client, "plain marker ").connect_for(purpose, &address).await.unwrap(),
+        );
         let mut calls = JoinSet::new();
         // Together they are more than the sockets hold, so writes stop in the middle of records.
         for len in [0, 1, 4096, 16_384, 16_385, 131_073].into_iter().chain([1 << 20; 24]) {
@@ -176,6 +182,10 @@ async fn only_chunks_on_a_trusted_network_are_clear() {
     }
 }
 
+fn empty_frame(service: Service, kind: Kind, version: u16) -> [u8; HEADER_BYTES] {
+    Header { service, kind, request_id: 1, body_bytes: 0, payload_bytes: 0, deadline_ms: 9 }.encode(version, b"")
+}
+
 #[tokio::test]
 async fn neither_end_lets_a_clear_connection_carry_another_service() {
     let (_server, address, _trusted) = serve_trusting(&key()).await;
@@ -187,9 +197,7 @@ async fn neither_end_lets_a_clear_connection_carry_another_service() {
 
         let Connected { halves: (mut from, mut to), is_clear, .. } =
             dial(&address, &key(), Purpose::Chunks, VERSION).await.unwrap();
-        let header =
-            Header { service, kind: Kind::Request, request_id: 1, body_bytes: 0, payload_bytes: 0, deadline_ms: 9 };
-        to.write_all(&header.encode(VERSION, b"")).await.unwrap();
+        to.write_all(&empty_frame(service, Kind::Request, VERSION)).await.unwrap();
         let mut told = Vec::new();
         let _ = tokio::time::timeout(LONG, from.read_to_end(&mut told)).await.expect("closed");
         assert!(is_clear && told.is_empty(), "{service:?}");
@@ -197,7 +205,7 @@ async fn neither_end_lets_a_clear_connection_carry_another_service() {
 }
 
 #[tokio::test]
-async fn a_change_of_trust_closes_only_the_connections_for_chunks_and_those_with_links() {
+async fn a_change_of_trust_closes_only_the_connections_for_chunks_and_those_with_clear_links() {
     let (_server, address, trusted) = serve_trusting(&key()).await;
     let connector = Connector::new(key(), Role::Client, "caller");
     let (general, linked) = (connector.connect(&address).await.unwrap(), connector.connect(&address).await.unwrap());
@@ -209,11 +217,42 @@ async fn a_change_of_trust_closes_only_the_connections_for_chunks_and_those_with
         tokio::time::timeout(LONG, chunks.closed()).await.unwrap();
         tokio::time::timeout(LONG, linked.closed()).await.unwrap();
         if is_trusted {
-            let refusal = general.request_offer(LONG).await.unwrap().body;
-            assert!(String::from_utf8_lossy(&refusal).contains("'forebay cluster auth enforce --rdma-plain'"));
+            general.request_offer(LONG).await.unwrap();
         }
     }
     general.call(Service::Meta, Vec::new(), Bytes::new(), LONG).await.unwrap();
+}
+
+#[tokio::test]
+async fn chunks_leave_tls_with_keys_of_their_own_connection() {
+    let server = serve(key(), &key(), Ok(1)).await;
+    let (address, mut replies) = (server.local_addr().to_string(), Vec::new());
+    for _ in 0..2 {
+        let (mut from, mut to) = dial(&address, &key(), Purpose::Chunks, VERSION).await.unwrap().halves;
+        send(&mut to, &[&empty_frame(Service::Chunk, Kind::Request, VERSION)]).await.unwrap();
+        let mut record = [0; 40];
+        from.read_exact(&mut record).await.unwrap();
+        assert!(from.plain_socket().is_some());
+        replies.push(record[20..].to_vec());
+    }
+    assert_ne!(replies[0], replies[1]);
+}
+
+#[tokio::test]
+async fn the_previous_release_gets_rdma_only_on_a_trusted_fabric() {
+    let (_server, address, trusted) = serve_trusting(&key()).await;
+    for is_trusted in [true, false] {
+        trusted.send_replace(trust(is_trusted));
+        let (from, mut to) = dial(&address, &key(), Purpose::General, 21).await.unwrap().halves;
+        send(&mut to, &[&empty_frame(Service::Chunk, Kind::RdmaOffer, 21)]).await.unwrap();
+        let mut from = from.into_frames(21);
+        let pending = from.header().await.unwrap().unwrap();
+        let offer = from.parts(&pending).await.unwrap().0;
+        assert_eq!(
+            String::from_utf8_lossy(&offer).contains("'forebay cluster auth enforce --rdma-plain'"),
+            !is_trusted
+        );
+    }
 }
 
 #[tokio::test]

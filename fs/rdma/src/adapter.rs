@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use forebay_direct::BufferPool;
 
@@ -16,14 +16,36 @@ use crate::{PrivateData, library};
 const DEVICES_MAX: usize = 64;
 /// Time allowed for resolving a peer's address, and again for the route.
 const RESOLVE_TIMEOUT_MS: i32 = 1_500;
+/// Largest size of the staging area.
+const STAGING_MAX_BYTES: u64 = 1 << 30;
 
-/// What the peers of an adapter may do with the buffer pool.
+/// The memory of [`Access::Staged`].
+static STAGING: LazyLock<BufferPool> =
+    LazyLock::new(
+        || BufferPool::new((BufferPool::global().stats().capacity_bytes / 2).min(STAGING_MAX_BYTES) as usize),
+    );
+
+/// What the peer of a queue pair may do with the buffer pool.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
-    /// They may read and write it.
+    /// It may read and write it.
     Exposed,
+    /// Nothing, but it may read and write a staging area, through which all messages and payloads pass.
+    Staged,
     /// Nothing: only this side starts transfers.
     Private,
+}
+
+impl Access {
+    /// The memory that is registered for it.
+    pub(crate) fn pool(self) -> &'static BufferPool {
+        if self == Self::Staged { &STAGING } else { BufferPool::global() }
+    }
+
+    /// The same or less, with the smallest pool. An adapter is ready for both.
+    fn least(self) -> Self {
+        if self == Self::Exposed { Self::Staged } else { self }
+    }
 }
 
 /// What an adapter has done since it was opened.
@@ -37,26 +59,27 @@ pub struct Counts {
     pub copied_bytes: AtomicU64,
 }
 
-/// The machine's RDMA devices. Each adapter has its own protection domains, so the key of an exposed one is useless
-/// on the connections of a private one.
+/// The machine's RDMA devices. Each kind of access has its own protection domains, so a key is useless on the
+/// connections of another kind.
 pub struct Adapter {
     pub(crate) table: &'static Table,
     pub(crate) counts: Arc<Counts>,
     /// Queue pairs that exist.
     pub(crate) pairs: AtomicUsize,
-    access: Access,
+    pub(crate) access: Access,
     domains: Mutex<Vec<Arc<Domain>>>,
 }
 
 impl Adapter {
-    /// Loads the library and registers the pool with every device that has an IP address. Blocks while the kernel
-    /// pins the pool.
+    /// Loads the library and registers the pool with every device that has an IP address, and the staging area too
+    /// unless the adapter is private. Blocks while the kernel pins them.
     pub fn open(access: Access, counts: Arc<Counts>) -> Result<Arc<Self>, VerbsError> {
         library::find_device()?;
         let table = library::load()?;
         let adapter = Self { table, counts, pairs: AtomicUsize::new(0), access, domains: Mutex::default() };
         for (_, device) in adapter.interfaces()? {
-            adapter.domain(device)?;
+            adapter.domain(device, access)?;
+            adapter.domain(device, access.least())?;
         }
         Ok(Arc::new(adapter))
     }
@@ -65,6 +88,7 @@ impl Adapter {
     pub async fn connect(
         self: &Arc<Self>,
         peer: SocketAddr,
+        access: Access,
         private_data: &PrivateData,
     ) -> Result<(QueuePair, PrivateData), VerbsError> {
         let mut endpoint = Endpoint::watch(Identifier::open(self.table)?)?;
@@ -72,14 +96,14 @@ impl Adapter {
         endpoint.wait_for(event::RESOLVED).await?;
         endpoint.id.resolve_route(RESOLVE_TIMEOUT_MS)?;
         endpoint.wait_for(event::RESOLVED).await?;
-        let mut pair = QueuePair::connect(self, endpoint, private_data)?;
+        let mut pair = QueuePair::connect(self, endpoint, access, private_data)?;
         let theirs = pair.endpoint().wait_for(event::ESTABLISHED).await?;
         Ok((pair, theirs))
     }
 
     /// Whether half of the queue pairs that the pool has room for exist.
     pub fn is_crowded(&self) -> bool {
-        self.pairs.load(Ordering::Relaxed) >= most_pairs() / 2
+        self.pairs.load(Ordering::Relaxed) >= most_pairs(self.access.least()) / 2
     }
 
     /// The local addresses that belong to RDMA devices, each with its device; at least one.
@@ -110,23 +134,24 @@ impl Adapter {
     }
 
     /// The domain on a device. Only a device that appeared after the start is registered here.
-    pub(crate) fn domain(&self, device: Handle) -> Result<Arc<Domain>, VerbsError> {
+    pub(crate) fn domain(&self, device: Handle, access: Access) -> Result<Arc<Domain>, VerbsError> {
         let mut domains = self.domains.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(domain) = domains.iter().find(|domain| domain.device == device) {
+        if let Some(domain) = domains.iter().find(|domain| domain.device == device && domain.access == access) {
             return Ok(domain.clone());
         }
         self.keep_devices()?;
-        let domain = Arc::new(Domain::open(self.table, device, self.access)?);
+        let domain = Arc::new(Domain::open(self.table, device, access)?);
         self.counts.registrations.fetch_add(1, Ordering::Relaxed);
         domains.push(domain.clone());
         Ok(domain)
     }
 }
 
-/// A protection domain in which the whole pool is registered.
+/// A protection domain in which a whole pool is registered.
 pub(crate) struct Domain {
     pub handle: Handle,
     pub region: Region,
+    pub access: Access,
     device: Handle,
     table: &'static Table,
 }
@@ -141,10 +166,10 @@ impl Domain {
         let mut handle = std::ptr::null_mut();
         // SAFETY: the device's handle came from the library and has been kept valid.
         checked("allocate a protection domain", unsafe { (table.open_domain)(device, &mut handle) })?;
-        let mut domain = Self { handle, region: Region::default(), device, table };
-        let (start, len) = BufferPool::global().pin(usize::MAX);
-        // SAFETY: the global pool stays mapped until the process ends.
-        match unsafe { (table.register)(handle, start, len, access == Access::Exposed, &mut domain.region) } {
+        let mut domain = Self { handle, region: Region::default(), access, device, table };
+        let (start, len) = access.pool().pin(usize::MAX);
+        // SAFETY: the pool stays mapped until the process ends.
+        match unsafe { (table.register)(handle, start, len, access != Access::Private, &mut domain.region) } {
             0 => Ok(domain),
             error => Err(VerbsError::Register { mib: len >> 20, source: std::io::Error::from_raw_os_error(-error) }),
         }

@@ -69,6 +69,6 @@ impl ConnectRequest {
 
     /// Creates the queue pair, posts its receives and accepts.
     pub fn accept(self, private_data: &PrivateData) -> Result<QueuePair, VerbsError> {
-        QueuePair::connect(&self.adapter, Endpoint::watch(self.id)?, private_data)
+        QueuePair::connect(&self.adapter, Endpoint::watch(self.id)?, self.adapter.access, private_data)
     }
 }

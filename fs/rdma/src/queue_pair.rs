@@ -15,7 +15,7 @@ use forebay_wire::frame::rdma::{CREDITS, MESSAGE_BYTES, Remote};
 use tokio::io::unix::AsyncFd;
 
 use crate::PrivateData;
-use crate::adapter::{Adapter, Domain};
+use crate::adapter::{Access, Adapter, Domain};
 use crate::endpoint::{Endpoint, unwatched, watch};
 use crate::error::{VerbsError, checked};
 use crate::table::{Completion, Operation, Work};
@@ -26,8 +26,8 @@ const AREA_BYTES: usize = 2 * CREDITS * MESSAGE_BYTES;
 const SEND_QUEUE_DEPTH: usize = 3 * CREDITS;
 
 /// Most queue pairs of an adapter. Message areas get half of the pool at most: the rest is for payloads.
-pub(crate) fn most_pairs() -> usize {
-    BufferPool::global().stats().capacity_bytes as usize / 2 / AREA_BYTES
+pub(crate) fn most_pairs(access: Access) -> usize {
+    access.pool().stats().capacity_bytes as usize / 2 / AREA_BYTES
 }
 
 /// Something that a queue pair has finished.
@@ -90,11 +90,13 @@ impl QueuePair {
     pub(crate) fn connect(
         adapter: &Arc<Adapter>,
         endpoint: Endpoint,
+        access: Access,
         private_data: &PrivateData,
     ) -> Result<Self, VerbsError> {
-        let area = take(AREA_BYTES).filter(|_| adapter.pairs.load(Ordering::Relaxed) < most_pairs());
+        let area =
+            take(access.pool(), AREA_BYTES).filter(|_| adapter.pairs.load(Ordering::Relaxed) < most_pairs(access));
         let area = Some(area.ok_or(VerbsError::PoolFull)?);
-        let domain = adapter.domain(endpoint.id.info().device)?;
+        let domain = adapter.domain(endpoint.id.info().device, access)?;
         let (table, handle) = (adapter.table, endpoint.id.handle);
         // SAFETY: the endpoint is bound to the domain's device and has no queues yet.
         let created = unsafe { (table.create_queues)(handle, domain.handle, SEND_QUEUE_DEPTH as u32, CREDITS as u32) };
@@ -126,12 +128,15 @@ impl QueuePair {
     /// The same bytes in registered memory, copied only if they are elsewhere, and their address for the peer. Returns
     /// `None` if the pool has no room for the copy.
     pub fn registered(&self, data: Bytes) -> Option<(Bytes, Remote)> {
-        let data = if BufferPool::global().contains(&data) {
+        let pool = self.domain.access.pool();
+        let data = if pool.contains(&data) {
             data
         } else {
-            let copy = Some(BufferPool::global().copy_in(&data)).filter(|copy| BufferPool::global().contains(copy))?;
+            let mut copy = take(pool, data.len())?;
+            copy.extend_from_slice(&data);
+            BufferPool::global().count_copy(data.len());
             self.adapter.counts.copied_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
-            copy
+            copy.freeze()
         };
         let remote = self.remote(&data);
         Some((data, remote))
@@ -139,7 +144,7 @@ impl QueuePair {
 
     /// `len` bytes for the peer to write into, and their address. Returns `None` if the pool has no room.
     pub fn target(&self, len: usize) -> Option<(Target, Remote)> {
-        let mut buffer = take(len)?;
+        let mut buffer = take(self.domain.access.pool(), len)?;
         let remote = self.remote(buffer.unfilled());
         Some((Target(buffer), remote))
     }
@@ -289,8 +294,7 @@ impl Drop for QueuePair {
 }
 
 /// A buffer in the pool proper: the pool's fallback, the heap, is not registered.
-fn take(len: usize) -> Option<PoolBuffer> {
-    let pool = BufferPool::global();
+fn take(pool: &BufferPool, len: usize) -> Option<PoolBuffer> {
     let mut buffer = pool.take(len);
     pool.contains(buffer.unfilled()).then_some(buffer)
 }

@@ -81,10 +81,6 @@ impl Access {
         self.policy.borrow().clone()
     }
 
-    pub fn refuses_rdma(&self) -> bool {
-        !self.clear.borrow().over_rdma
-    }
-
     /// What the policy allows, if the cluster had `level` before it was fetched. Below level 5, `Open` is only the
     /// default: it keeps RDMA working during an upgrade, but nobody has declared the network trusted.
     fn allowed_at(&self, level: Level) -> ClearChunks {

@@ -122,9 +122,9 @@ pub enum AuthMode {
     /// administrator's declaration, and hosts of the previous release then encrypt nothing for the cluster key.
     #[default]
     Open,
-    /// Every connection uses TLS.
+    /// Every connection is encrypted.
     Enforce {
-        /// Whether chunks may still travel over RDMA, which is not encrypted.
+        /// Whether RDMA links are clear.
         rdma_plain: bool,
     },
 }

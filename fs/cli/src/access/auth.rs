@@ -36,8 +36,10 @@ fn describe(mode: AuthMode, level: Level) -> (Value, &'static str) {
              changes the mode to enforce",
         ),
         AuthMode::Open => ("open", false, "the network is trusted: file data is not encrypted, and all else uses TLS"),
-        AuthMode::Enforce { rdma_plain: false } => ("enforce", false, "every connection uses TLS, and RDMA is off"),
-        AuthMode::Enforce { rdma_plain: true } => ("enforce", true, "every connection uses TLS, except RDMA links"),
+        AuthMode::Enforce { rdma_plain: false } => ("enforce", false, "all traffic is encrypted"),
+        AuthMode::Enforce { rdma_plain: true } => {
+            ("enforce", true, "all traffic is encrypted, except file data over RDMA")
+        }
     };
     (json!({ "mode": word, "rdma_plain": rdma_plain }), text)
 }

@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,14 +12,18 @@ use forebay_types::limits::{BLOCK_BYTES, PAYLOAD_MAX_BYTES};
 use forebay_wire::VERSION;
 use forebay_wire::frame::Service;
 use forebay_wire::frame::rdma::{Nonce, Offer, Payload, Remote, Request};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::fabric::{Fabric, QueuePair};
-use super::proof::{Nonces, Side};
+use super::proof::Nonces;
 use super::transport::Enabled;
 use super::{RdmaMode, RdmaPort, Timing};
-use crate::{ClusterKey, Connection, Connector, Handler, NetError, Peer, PeerInfo, Role, Server, ServerLimits};
+use crate::seal::Side;
+use crate::{
+    ClearChunks, ClusterKey, Connection, Connector, Handler, NetError, Peer, PeerInfo, Role, Server, ServerLimits,
+};
 
 pub const LONG: Duration = Duration::from_secs(120);
 pub const CHUNK: usize = 64 * 1024;
@@ -67,6 +71,8 @@ pub fn pattern(seed: u64, len: usize) -> Bytes {
 pub struct Patterns {
     pub handled: AtomicUsize,
     pub wrong: AtomicUsize,
+    /// Whether new links are clear.
+    pub is_trusted: AtomicBool,
 }
 
 #[async_trait::async_trait]
@@ -76,6 +82,10 @@ impl Handler for Patterns {
         self.wrong.fetch_add(usize::from(payload != pattern(seed, sent)), Ordering::SeqCst);
         self.handled.fetch_add(1, Ordering::SeqCst);
         (body.to_vec(), pattern(seed + 1, wanted))
+    }
+
+    fn clear_chunks(&self) -> watch::Receiver<ClearChunks> {
+        watch::channel(ClearChunks { over_tcp: false, over_rdma: self.is_trusted.load(Ordering::SeqCst) }).1
     }
 }
 
@@ -144,14 +154,26 @@ impl Bed {
     pub async fn offer(&self) -> (Connection, SocketAddr, Nonce) {
         let connection = self.connector.connect(self.peer.address()).await.unwrap();
         match forebay_wire::decode(&connection.request_offer(LONG).await.unwrap().body).unwrap() {
-            Offer::Listening { addresses, nonce } => (connection, *addresses.last().unwrap(), nonce),
+            Offer::Listening { addresses, nonce } | Offer::Sealed { addresses, nonce } => {
+                (connection, *addresses.last().unwrap(), nonce)
+            }
             Offer::Unavailable { reason } => panic!("{reason}"),
         }
     }
 
+    /// Declares whether the fabric is trusted, and starts again without a link.
+    pub fn trust(&mut self, is_trusted: bool) {
+        self.patterns.is_trusted.store(is_trusted, Ordering::SeqCst);
+        self.peer = self.connector.peer(self.peer.address(), 2);
+    }
+
+    fn is_sealed(&self) -> bool {
+        !self.patterns.is_trusted.load(Ordering::SeqCst)
+    }
+
     pub async fn dial(&self, at: SocketAddr, host: Nonce, key: &ClusterKey) -> Result<Box<dyn QueuePair>, VerbsError> {
         let proof = Nonces { host, caller: [1; 12] }.prove(key, Side::Caller);
-        Ok(self.calling.fabric.connect(at, &proof).await?.0)
+        Ok(self.calling.fabric.connect(at, self.is_sealed(), &proof).await?.0)
     }
 
     pub async fn check_every_size_travels_over_rdma(&self) {
@@ -192,7 +214,9 @@ impl Bed {
             let (_source, good) = pair.registered(pattern(1, CHUNK)).unwrap();
             let body: Bytes = forebay_wire::encode(&(1_u64, CHUNK, 0_usize)).into();
             let request = |from| Request { id: 0, deadline_ms: 1, body, payload: Payload::Remote(from), target: None };
-            let message = spoil(good).map_or(vec![0xff; 40], |from| forebay_wire::encode(&request(from)));
+            let nonces = Nonces { host: nonce, caller: [1; 12] };
+            let mut envelope = nonces.envelope(connection.link_key(), Side::Caller, self.is_sealed());
+            let message = spoil(good).map_or(vec![0xff; 40], |from| envelope.pack(&request(from), None).unwrap());
             pair.send(0, message, None).unwrap();
             ends(&mut *pair).await;
         }
@@ -202,7 +226,7 @@ impl Bed {
 }
 
 /// Waits until a connection ends, without a reply having come.
-async fn ends(pair: &mut dyn QueuePair) {
+pub async fn ends(pair: &mut dyn QueuePair) {
     while let Ok(completed) = timeout(LONG, poll_fn(|context| pair.poll_next(context))).await.unwrap() {
         assert!(matches!(completed, forebay_rdma::Completed::Sent(_)), "{completed:?}");
     }

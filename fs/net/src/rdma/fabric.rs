@@ -10,10 +10,12 @@ use forebay_wire::frame::rdma::Remote;
 /// A process's access to an RDMA network.
 #[async_trait::async_trait]
 pub(super) trait Fabric: Send + Sync {
-    /// Connects; returns the queue pair and the listener's private data.
+    /// Connects; returns the queue pair and the listener's private data. The peer of a link that `is_sealed` reaches only
+    /// the staging area.
     async fn connect(
         &self,
         peer: SocketAddr,
+        is_sealed: bool,
         private_data: &PrivateData,
     ) -> Result<(Box<dyn QueuePair>, PrivateData), VerbsError>;
 

@@ -49,6 +49,12 @@ pub(super) struct State {
     pub is_caller_crowded: bool,
     pub violations: Vec<String>,
     pub accepted: usize,
+    /// Connections that were given access to the whole pool.
+    pub exposed: usize,
+    /// If it is present, every message and payload is added to it.
+    pub seen: Option<Vec<Vec<u8>>>,
+    /// How many messages and payloads pass before one is altered.
+    pub altered_after: Option<usize>,
     /// RDMA READs and WRITEs that are posted and not finished.
     pub transfers: usize,
     pub most_transfers: usize,
@@ -123,6 +129,16 @@ impl State {
         let _ = self.ends[end].events.send(event);
     }
 
+    /// What arrives of a message or payload.
+    fn carry(&mut self, mut data: Vec<u8>) -> Vec<u8> {
+        self.seen.iter_mut().for_each(|seen| seen.push(data.clone()));
+        if self.altered_after == Some(0) {
+            data[0] ^= 1;
+        }
+        self.altered_after = self.altered_after.and_then(|count| count.checked_sub(1));
+        data
+    }
+
     /// Carries out work of `end`, whose peer is `end ^ 1`.
     fn perform(&mut self, end: usize, work: Work) -> Result<Completed, VerbsError> {
         let peer = end ^ 1;
@@ -144,11 +160,15 @@ impl State {
         }
         *self.carried.entry(self.ends[end].ip).or_default() += work.remote().map_or(0, |remote| remote.len as usize);
         match work {
-            Work::Read(tag, from) => Ok(Completed::Read(tag, self.slots[from.address as usize].data.clone().into())),
+            Work::Read(tag, from) => {
+                let data = self.slots[from.address as usize].data.clone();
+                Ok(Completed::Read(tag, self.carry(data).into()))
+            }
             Work::Send(tag, message, write) => {
                 if let Some((data, to)) = write {
-                    self.slots[to.address as usize].data = data.to_vec();
+                    self.slots[to.address as usize].data = self.carry(data.to_vec());
                 }
+                let message = self.carry(message);
                 self.ends[peer].unpolled_messages += 1;
                 if self.ends[peer].unpolled_messages > CREDITS || message.len() > MESSAGE_BYTES {
                     self.violations.push("a message found no receive that fits".to_owned());
@@ -208,12 +228,14 @@ impl Fabric for Fake {
     async fn connect(
         &self,
         peer: SocketAddr,
+        is_sealed: bool,
         private_data: &PrivateData,
     ) -> Result<(Box<dyn QueuePair>, PrivateData), VerbsError> {
         if lock(&self.state).failed == Some(peer.ip()) {
             return Err(VerbsError::Unreachable);
         }
         let listener = lock(&self.state).listeners.get(&peer).cloned().ok_or(VerbsError::Unreachable)?;
+        lock(&self.state).exposed += usize::from(!is_sealed);
         let (reply, accepted) = oneshot::channel();
         let _ = listener.send(Request { fake: self.clone(), ip: peer.ip(), private_data: *private_data, reply });
         let (pair, theirs) = accepted.await.map_err(|_| VerbsError::Rejected)?;

@@ -7,10 +7,13 @@ use std::sync::atomic::Ordering;
 
 use forebay_direct::BufferPool;
 use forebay_rdma::{Access, Counts};
+use forebay_wire::frame::rdma::{Payload, Remote, Request};
 
-use super::bed::{Bed, CHUNK, HostSide, exchange, load, patient, until};
+use super::bed::{Bed, CHUNK, HostSide, ends, exchange, load, patient, pattern, until};
+use super::proof::Nonces;
 use super::transport::Enabled;
-use super::{RdmaMode, verbs};
+use super::{RdmaMode, envelope, verbs};
+use crate::seal::Side;
 
 /// Set for the copy of this test that runs in the guest.
 const IN_GUEST: &str = "FOREBAY_TEST_IN_GUEST";
@@ -39,17 +42,22 @@ async fn in_guest() {
     let fabric = verbs::open(RdmaMode::Auto, Access::Private, serving.clone()).await;
     let host = HostSide { fabric, ip: [0, 0, 0, 0].into(), counts: serving, handler: None };
     let fabric = verbs::open(RdmaMode::Auto, Access::Exposed, calling.clone()).await.unwrap();
-    let bed = Bed::start(host, Enabled { fabric, timing: patient() }).await;
-    bed.require().await.unwrap();
-
-    bed.check_every_size_travels_over_rdma().await;
-    bed.check_more_callers_than_credits_wait_their_turn().await;
-    let served = bed.port.served();
-    assert_eq!(calling.posts.load(Ordering::Relaxed), served.rdma_requests, "one post per request by the caller");
-    assert!(served.posts <= 2 * served.rdma_requests, "{served:?}");
-    bed.check_only_a_fresh_offer_with_the_right_key_is_accepted().await;
-    bed.check_a_bad_request_ends_only_its_own_link().await;
-    assert_eq!((calling.registrations.load(Ordering::Relaxed), bed.port.served().registrations), (1, 1));
+    let mut bed = Bed::start(host, Enabled { fabric, timing: patient() }).await;
+    for is_trusted in [true, false] {
+        bed.trust(is_trusted);
+        bed.require().await.unwrap();
+        let before = (calling.posts.load(Ordering::Relaxed), bed.port.served().rdma_requests);
+        bed.check_every_size_travels_over_rdma().await;
+        bed.check_more_callers_than_credits_wait_their_turn().await;
+        let served = bed.port.served();
+        let posts = calling.posts.load(Ordering::Relaxed) - before.0;
+        assert_eq!(posts, served.rdma_requests - before.1, "one post per request by the caller");
+        assert!(served.posts <= 2 * served.rdma_requests, "{served:?}");
+        bed.check_only_a_fresh_offer_with_the_right_key_is_accepted().await;
+        bed.check_a_bad_request_ends_only_its_own_link().await;
+    }
+    check_a_sealed_link_cannot_reach_the_pool(&bed).await;
+    assert_eq!((calling.registrations.load(Ordering::Relaxed), bed.port.served().registrations), (2, 1));
 
     // Calls are abandoned while their writes are on the way.
     for round in 0..4 {
@@ -64,6 +72,32 @@ async fn in_guest() {
     assert_eq!(bed.patterns.wrong.load(Ordering::SeqCst), 0);
     drop(bed);
     until("all buffers are back in the pool", || BufferPool::global().stats().used_bytes == 0).await;
+}
+
+/// A request that names the pool ends a sealed link, with the remote key of either kind of link.
+async fn check_a_sealed_link_cannot_reach_the_pool(bed: &Bed) {
+    let (sealed, seal) = envelope::seal(&pattern(1, CHUNK).into()).unwrap();
+    let mut keys = Vec::new();
+    for is_trusted in [true, false] {
+        bed.patterns.is_trusted.store(is_trusted, Ordering::SeqCst);
+        let (connection, at, nonce) = bed.offer().await;
+        let pair = bed.dial(at, nonce, connection.link_key()).await.unwrap();
+        let (source, remote) = pair.registered(sealed.clone()).unwrap();
+        assert_eq!(BufferPool::global().contains(&source), is_trusted);
+        keys.push(remote.key);
+    }
+    let handled = bed.patterns.handled.load(Ordering::SeqCst);
+    for key in keys {
+        let (connection, at, host) = bed.offer().await;
+        let mut pair = bed.dial(at, host, connection.link_key()).await.unwrap();
+        let payload = Payload::Remote(Remote { address: sealed.as_ptr().addr() as u64, len: CHUNK as u32, key });
+        let body = forebay_wire::encode(&(1_u64, CHUNK, 0_usize)).into();
+        let mut envelope = Nonces { host, caller: [1; 12] }.envelope(connection.link_key(), Side::Caller, true);
+        let message = envelope.pack(&Request { id: 0, deadline_ms: 1, body, payload, target: None }, Some(&seal));
+        pair.send(0, message.unwrap(), None).unwrap();
+        ends(&mut *pair).await;
+    }
+    assert_eq!(bed.patterns.handled.load(Ordering::SeqCst), handled);
 }
 
 async fn remove_the_device_under_load(bed: &Bed) {

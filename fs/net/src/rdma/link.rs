@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_rdma::Completed;
-use forebay_wire::frame::rdma::{INLINE_BYTES, MESSAGE_BYTES, Outcome, Payload, Remote, Reply, Request};
+use forebay_wire::frame::rdma::{INLINE_BYTES, Outcome, Payload, Remote, Reply, Request, Seal};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Timing;
 use super::credits::{Credits, Expired};
+use super::envelope::Envelope;
 use super::fabric::{QueuePair, Target};
 use super::route::Attempt;
 use crate::connection::{Answer, Connection};
@@ -20,6 +21,8 @@ use crate::connection::{Answer, Connection};
 pub(super) struct Call {
     pub body: Bytes,
     pub payload: Bytes,
+    /// Present if the payload has been sealed.
+    pub seal: Option<Seal>,
     /// Most bytes in the reply's payload.
     pub reply_bytes: usize,
     pub until: Instant,
@@ -39,6 +42,7 @@ struct Held {
 /// A connected link. Dropping it destroys the queue pair, and only then frees the memory of its requests.
 pub(super) struct Link {
     pair: Box<dyn QueuePair>,
+    envelope: Envelope,
     credits: Credits<Held>,
     /// The authenticated connection that the offer came over. Either side ends the link when it ends.
     connection: Connection,
@@ -46,8 +50,12 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub fn new(pair: Box<dyn QueuePair>, connection: Connection) -> Self {
-        Self { pair, credits: Credits::new(), connection, started: Instant::now() }
+    pub fn new(pair: Box<dyn QueuePair>, envelope: Envelope, connection: Connection) -> Self {
+        Self { pair, envelope, credits: Credits::new(), connection, started: Instant::now() }
+    }
+
+    pub fn is_sealed(&self) -> bool {
+        self.envelope.is_sealed()
     }
 
     /// Carries calls until the link fails, which is an error, or is no longer needed.
@@ -60,7 +68,7 @@ impl Link {
             tokio::select! {
                 completed = poll_fn(|context| self.pair.poll_next(context)) => {
                     if let Completed::Received(message) = completed.map_err(|error| error.to_string())? {
-                        self.receive(&message)?;
+                        self.receive(message)?;
                     }
                 }
                 call = calls.recv(), if next_id.is_some() => match call.zip(next_id) {
@@ -97,7 +105,7 @@ impl Link {
 
     /// The message for a call and the memory that it names, unless the pool is full or the message too long.
     #[allow(clippy::type_complexity, reason = "the two optional fields of `Held`")]
-    fn prepare(&self, id: u64, call: &Call) -> Option<(Vec<u8>, Option<Bytes>, Option<(Box<dyn Target>, Remote)>)> {
+    fn prepare(&mut self, id: u64, call: &Call) -> Option<(Vec<u8>, Option<Bytes>, Option<(Box<dyn Target>, Remote)>)> {
         let (source, payload) = if call.payload.len() <= INLINE_BYTES {
             (None, Payload::Inline(call.payload.clone()))
         } else {
@@ -106,18 +114,18 @@ impl Link {
         };
         let target = if call.reply_bytes <= INLINE_BYTES { None } else { Some(self.pair.target(call.reply_bytes)?) };
         let left: Duration = call.until.saturating_duration_since(Instant::now());
-        let message = forebay_wire::encode(&Request {
+        let request = Request {
             id,
             deadline_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
             body: call.body.clone(),
             payload,
             target: target.as_ref().map(|(_, remote)| *remote),
-        });
-        (message.len() <= MESSAGE_BYTES).then_some((message, source, target))
+        };
+        Some((self.envelope.pack(&request, call.seal.as_ref())?, source, target))
     }
 
-    fn receive(&mut self, message: &[u8]) -> Result<(), String> {
-        let Reply { id, outcome } = forebay_wire::decode(message).map_err(|error| error.to_string())?;
+    fn receive(&mut self, message: Bytes) -> Result<(), String> {
+        let (Reply { id, outcome }, seal) = self.envelope.unpack(message).map_err(|error| error.to_string())?;
         let held = self.credits.replied(self.started.elapsed(), id);
         let held = held.ok_or_else(|| format!("the host replied to request {id}, which is not in flight"))?;
         let attempt = match outcome {
@@ -126,7 +134,8 @@ impl Link {
             Outcome::Done { body, payload: Payload::Inline(payload) } => Attempt::Answered(Answer { body, payload }),
             Outcome::Done { body, payload: Payload::Remote(written) } => match held.target {
                 Some((target, given)) if written.address == given.address && written.len <= given.len => {
-                    Attempt::Answered(Answer { body, payload: target.into_bytes(written.len as usize) })
+                    let payload = self.envelope.open(target.into_bytes(written.len as usize), seal, true);
+                    Attempt::Answered(Answer { body, payload: payload.map_err(|error| error.to_string())? })
                 }
                 _ => return Err(format!("the host replied to request {id} with memory that it was not given")),
             },

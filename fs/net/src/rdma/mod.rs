@@ -3,9 +3,11 @@
 //! On the calling side, a [`transport::Transport`] holds the process's fabric and counters, each peer has a
 //! [`route::Route`] that sets links up and remembers failures, and [`link`] runs one link around the pure
 //! [`credits::Credits`]. On a host, an [`RdmaPort`] makes offers and checks the [`proof`] of each connection request,
-//! and [`serve`] runs one link. Both sides use only the traits of [`fabric`], which [`verbs`] implements.
+//! and [`serve`] runs one link. Both sides put their messages into an [`envelope`], and use only the traits of
+//! [`fabric`], which [`verbs`] implements.
 
 mod credits;
+mod envelope;
 mod fabric;
 #[cfg(test)]
 mod fake;

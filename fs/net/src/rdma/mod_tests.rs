@@ -59,15 +59,54 @@ fn modes_are_parsed_and_printed() {
 
 #[tokio::test]
 async fn the_checks_for_every_fabric_pass() {
-    let (fake, bed) = start(patient()).await;
-    bed.check_every_size_travels_over_rdma().await;
-    bed.check_more_callers_than_credits_wait_their_turn().await;
-    assert_eq!((bed.port.served().tcp_bytes, bed.port.served().rdma_bytes), (0, bed.bytes().1 as u64));
-    bed.check_only_a_fresh_offer_with_the_right_key_is_accepted().await;
-    assert_eq!(lock(&fake.state).accepted, 2, "a rejected request gets no queue pair");
-    bed.check_a_bad_request_ends_only_its_own_link().await;
-    assert_eq!(bed.connector.chunk_traffic().rdma_unused, None);
-    check_clean(&fake, &bed).await;
+    for is_trusted in [false, true] {
+        let (fake, mut bed) = start(patient()).await;
+        bed.trust(is_trusted);
+        bed.check_every_size_travels_over_rdma().await;
+        bed.check_more_callers_than_credits_wait_their_turn().await;
+        assert_eq!((bed.port.served().tcp_bytes, bed.port.served().rdma_bytes), (0, bed.bytes().1 as u64));
+        bed.check_only_a_fresh_offer_with_the_right_key_is_accepted().await;
+        assert_eq!(lock(&fake.state).accepted, 2, "a rejected request gets no queue pair");
+        bed.check_a_bad_request_ends_only_its_own_link().await;
+        assert_eq!(bed.connector.chunk_traffic().rdma_unused, None);
+        check_clean(&fake, &bed).await;
+    }
+}
+
+#[tokio::test]
+async fn only_a_trusted_fabric_sees_data_or_reaches_the_pool() {
+    let (fake, mut bed) = start(patient()).await;
+    for is_trusted in [false, true] {
+        lock(&fake.state).seen = Some(Vec::new());
+        // The same requests again, on two links.
+        for _ in 0..2 {
+            bed.trust(is_trusted);
+            for len in [100, CHUNK, 100, CHUNK] {
+                assert_eq!(exchange(bed.peer.clone(), 7, len, len).await, Ok(false));
+            }
+        }
+        let seen = lock(&fake.state).seen.take().unwrap();
+        let is_seen = |seed| {
+            let data = pattern(seed, 16);
+            seen.iter().any(|raw| raw.windows(16).any(|window| window == &data[..]))
+        };
+        let starts: std::collections::HashSet<&[u8]> = seen.iter().map(|raw| &raw[..8]).collect();
+        assert_eq!([is_seen(7), is_seen(8), starts.len() < seen.len(), lock(&fake.state).exposed > 0], [is_trusted; 4]);
+    }
+    assert_eq!(bed.bytes().0, 0);
+}
+
+#[tokio::test]
+async fn an_altered_message_or_payload_ends_its_link_and_the_call_takes_tcp() {
+    // The request, its payload, the reply's payload and the reply.
+    for (passed, handled) in [1, 1, 2, 2].into_iter().enumerate() {
+        let (fake, bed) = start(patient()).await;
+        lock(&fake.state).altered_after = Some(passed);
+        assert_eq!(exchange(bed.peer.clone(), 1, CHUNK, CHUNK).await, Ok(true));
+        assert_eq!((bed.bytes(), bed.patterns.handled.load(Ordering::SeqCst)), ((2 * CHUNK, 0), handled));
+        assert!(passed < 2 || bed.unused().contains("was altered"), "{}", bed.unused());
+        check_clean(&fake, &bed).await;
+    }
 }
 
 #[tokio::test]

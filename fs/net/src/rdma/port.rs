@@ -12,9 +12,10 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::fabric::{ConnectRequest, Fabric, Listener};
-use super::proof::{Nonces, Side, draw_nonce};
+use super::proof::{Nonces, draw_nonce};
 use super::{RdmaMode, RdmaRequired, TURNED_OFF, Timing, lock, serve, verbs};
 use crate::key::ClusterKey;
+use crate::seal::Side;
 use crate::server::{Handler, PeerInfo};
 
 /// Most RDMA READs and WRITEs that a host has in flight.
@@ -153,7 +154,7 @@ impl RdmaPort {
     }
 
     /// Makes an offer to a caller that reached this host at `reached`. The ticket serves the link if it comes about.
-    pub(crate) fn offer(&self, reached: IpAddr, key: ClusterKey) -> (Offer, Option<Ticket>) {
+    pub(crate) fn offer(&self, reached: IpAddr, key: ClusterKey, is_sealed: bool) -> (Offer, Option<Ticket>) {
         let (mut addresses, nonce) = match self.listening().and_then(|addresses| Ok((addresses, draw_nonce()?))) {
             Ok(offered) => offered,
             Err(reason) => return (Offer::Unavailable { reason }, None),
@@ -162,7 +163,8 @@ impl RdmaPort {
         addresses.truncate(ADDRESSES_MAX);
         let (sender, request) = oneshot::channel();
         lock(&self.shared.offers).insert(nonce, (key.clone(), sender));
-        (Offer::Listening { addresses, nonce }, Some(Ticket { shared: self.shared.clone(), nonce, key, request }))
+        let offer = if is_sealed { Offer::Sealed { addresses, nonce } } else { Offer::Listening { addresses, nonce } };
+        (offer, Some(Ticket { shared: self.shared.clone(), nonce, key, is_sealed, request }))
     }
 }
 
@@ -222,13 +224,14 @@ pub(crate) struct Ticket {
     shared: Arc<Shared>,
     nonce: Nonce,
     key: ClusterKey,
+    is_sealed: bool,
     request: oneshot::Receiver<Proved>,
 }
 
 impl Ticket {
     /// Waits for the caller to connect, then serves the link until it fails or the sender of `open` is dropped.
     pub async fn serve(mut self, handler: Arc<dyn Handler>, peer: Arc<PeerInfo>, mut open: watch::Receiver<()>) {
-        let (shared, key) = (self.shared.clone(), self.key.clone());
+        let (shared, key, is_sealed) = (self.shared.clone(), self.key.clone(), self.is_sealed);
         let proved = tokio::select! {
             proved = timeout(shared.timing.offer, &mut self.request) => proved,
             _ = open.changed() => return,
@@ -242,7 +245,7 @@ impl Ticket {
         match request.accept(&nonces.prove(&key, Side::Host)) {
             Ok(pair) => {
                 shared.note_link(&peer);
-                serve::run(pair, shared, handler, peer, open).await;
+                serve::run(pair, nonces.envelope(&key, Side::Host, is_sealed), shared, handler, peer, open).await;
             }
             Err(error) => tracing::info!(name = peer.name, %error, "cannot accept an RDMA link; the caller uses TCP"),
         }

@@ -7,18 +7,13 @@
 use forebay_rdma::PrivateData;
 use forebay_wire::frame::rdma::Nonce;
 
+use super::envelope::Envelope;
 use crate::key::ClusterKey;
+use crate::seal::{Ciphers, Side};
 
 const CONTEXT: &str = "forebay 2026 rdma connection proof";
+const SEALING_CONTEXT: &str = "forebay 2027 rdma link secret";
 const NONCE_BYTES: usize = size_of::<Nonce>();
-
-/// Which end made a proof. One end's proof is useless as the other's.
-#[derive(Clone, Copy, Debug)]
-#[repr(u8)]
-pub(super) enum Side {
-    Caller = b'C',
-    Host = b'H',
-}
 
 /// The nonces of one connection attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,6 +45,12 @@ impl Nonces {
         let nonces = Self { host: *host, caller: *caller };
         // `Hash` compares in constant time.
         (nonces.hash(key, side) == *proof).then_some(nonces)
+    }
+
+    /// The envelope of the link with these nonces. They give each link of a connection its own keys.
+    pub fn envelope(&self, key: &ClusterKey, us: Side, is_sealed: bool) -> Envelope {
+        let secret = blake3::keyed_hash(&key.derive(SEALING_CONTEXT), [self.host, self.caller].as_flattened());
+        Envelope(is_sealed.then(|| Ciphers::new(secret.as_bytes(), us)))
     }
 
     fn hash(&self, key: &ClusterKey, side: Side) -> blake3::Hash {

@@ -7,18 +7,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
-use forebay_wire::frame::rdma::{CREDITS, Nonce, Offer};
+use forebay_wire::frame::rdma::{CREDITS, INLINE_BYTES, Nonce, Offer};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::envelope::{self, Envelope};
 use super::fabric::QueuePair;
 use super::link::{Call, Link};
 use super::lock;
-use super::proof::{Nonces, Side, draw_nonce};
+use super::proof::{Nonces, draw_nonce};
 use super::transport::Enabled;
 use crate::connection::{Answer, Connection, Connector};
 use crate::key::ClusterKey;
 use crate::payload::Payload;
+use crate::seal::Side;
 
 /// What became of a request that was offered to RDMA. Unless it was answered, it is repeated over TCP.
 #[derive(Debug)]
@@ -62,9 +64,10 @@ struct State {
     dialing: Dialing,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct OpenLink {
     ip: IpAddr,
+    is_sealed: bool,
     calls: mpsc::Sender<Call>,
     /// Each call that the link has not finished holds a clone, even if its caller has left.
     load: Arc<()>,
@@ -87,9 +90,9 @@ enum Dialing {
 
 impl State {
     /// Takes the link with the fewest calls, and equal ones in turn. So calls avoid a link that has stopped replying.
-    fn choose(&mut self) -> Option<(mpsc::Sender<Call>, Arc<()>)> {
+    fn choose(&mut self) -> Option<OpenLink> {
         let (place, link) = self.links.iter().enumerate().min_by_key(|(_, link)| Arc::strong_count(&link.load))?;
-        let chosen = (link.calls.clone(), link.load.clone());
+        let chosen = link.clone();
         self.links[place..].rotate_left(1);
         Some(chosen)
     }
@@ -109,10 +112,15 @@ impl Route {
             let _ = timeout_at(wait_until.min(until), done.changed()).await;
         }
         let chosen = lock(&self.state).choose();
-        let Some((calls, load)) = chosen else { return Attempt::NotSent };
+        let Some(OpenLink { calls, load, is_sealed, .. }) = chosen else { return Attempt::NotSent };
         let (caller, attempt) = oneshot::channel();
-        let (body, payload) = (Bytes::copy_from_slice(body), payload.contiguous());
-        let call = Call { body, payload, reply_bytes, until, caller, load };
+        let (payload, seal) = if is_sealed && payload.len() > INLINE_BYTES {
+            let Some((sealed, seal)) = envelope::seal(payload) else { return Attempt::NotSent };
+            (sealed, Some(seal))
+        } else {
+            (payload.contiguous(), None)
+        };
+        let call = Call { body: Bytes::copy_from_slice(body), payload, seal, reply_bytes, until, caller, load };
         if !matches!(timeout_at(until, calls.send(call)).await, Ok(Ok(()))) {
             return Attempt::NotSent;
         }
@@ -198,7 +206,7 @@ impl Dial {
         let (sender, mut calls) = mpsc::channel(CREDITS);
         self.connector.transport().note(&self.address, None);
         change(&route, |route, state| {
-            state.links.push(OpenLink { ip, calls: sender, load: Arc::new(()) });
+            state.links.push(OpenLink { ip, is_sealed: link.is_sealed(), calls: sender, load: Arc::new(()) });
             state.wanted_links = state.wanted_links.max(offered.min(route.most_links));
             state.dialing = Dialing::Idle;
         });
@@ -265,7 +273,7 @@ impl Dial {
         let mut tried: Vec<SocketAddr> = Vec::new();
         let mut reasons = Vec::new();
         loop {
-            let (offered, nonce) = self.offer(&connection).await?;
+            let (offered, nonce, is_sealed) = self.offer(&connection).await?;
             let left: Vec<SocketAddr> =
                 offered.iter().copied().filter(|address| is_free(address.ip()) && !tried.contains(address)).collect();
             // Further links go to random addresses, so that nodes with few links together use all adapters.
@@ -274,11 +282,11 @@ impl Dial {
                 return Err("the host offers no further RDMA address".to_owned().into());
             };
             let late = |_| Err("no RDMA connection in time".to_owned());
-            let connecting = self.connect(connection.link_key(), address, nonce);
+            let connecting = self.connect(connection.link_key(), address, nonce, is_sealed);
             match timeout(self.enabled.timing.offer, connecting).await.unwrap_or_else(late) {
-                Ok(pair) => {
+                Ok((pair, envelope)) => {
                     let alike = offered.iter().filter(|other| other.is_ipv4() == address.is_ipv4()).count();
-                    return Ok((Link::new(pair, connection), address.ip(), alike));
+                    return Ok((Link::new(pair, envelope, connection), address.ip(), alike));
                 }
                 Err(reason) => reasons.push(format!("{reason} (at {})", address.ip())),
             }
@@ -289,23 +297,31 @@ impl Dial {
         }
     }
 
-    async fn offer(&self, connection: &Connection) -> Result<(Vec<SocketAddr>, Nonce), Failure> {
+    /// Also returns whether the link is to be sealed.
+    async fn offer(&self, connection: &Connection) -> Result<(Vec<SocketAddr>, Nonce, bool), Failure> {
         let answer = connection.request_offer(crate::handshake::DEADLINE).await;
         let answer = answer.map_err(|error| Failure { reason: error.to_string(), unreachable: true })?;
         match forebay_wire::decode(&answer.body).map_err(|error| error.to_string())? {
-            Offer::Listening { addresses, nonce } => Ok((addresses, nonce)),
+            Offer::Listening { addresses, nonce } => Ok((addresses, nonce, false)),
+            Offer::Sealed { addresses, nonce } => Ok((addresses, nonce, true)),
             Offer::Unavailable { reason } => Err(format!("the host does not use RDMA: {reason}").into()),
         }
     }
 
-    async fn connect(&self, key: &ClusterKey, address: SocketAddr, host: Nonce) -> Result<Box<dyn QueuePair>, String> {
+    async fn connect(
+        &self,
+        key: &ClusterKey,
+        address: SocketAddr,
+        host: Nonce,
+        is_sealed: bool,
+    ) -> Result<(Box<dyn QueuePair>, Envelope), String> {
         let nonces = Nonces { host, caller: draw_nonce()? };
-        let connected = self.enabled.fabric.connect(address, &nonces.prove(key, Side::Caller)).await;
+        let connected = self.enabled.fabric.connect(address, is_sealed, &nonces.prove(key, Side::Caller)).await;
         let (pair, theirs) = connected.map_err(|error| error.to_string())?;
         if Nonces::verify(&theirs, key, Side::Host) != Some(nonces) {
             return Err("the RDMA listener did not prove that it is the host that made the offer".to_owned());
         }
-        Ok(pair)
+        Ok((pair, nonces.envelope(key, Side::Caller, is_sealed)))
     }
 }
 

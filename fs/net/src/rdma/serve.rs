@@ -14,12 +14,14 @@ use forebay_direct::BufferPool;
 use forebay_rdma::{Completed, VerbsError};
 use forebay_types::limits::{BLOCK_BYTES, PAYLOAD_MAX_BYTES};
 use forebay_wire::frame::Service;
-use forebay_wire::frame::rdma::{CREDITS, INLINE_BYTES, MESSAGE_BYTES, Outcome, Payload, Remote, Reply, Request};
+use forebay_wire::frame::rdma::{CREDITS, INLINE_BYTES, Outcome, Payload, Remote, Reply, Request, Seal};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::{JoinError, JoinSet};
 
+use super::envelope::{self, Envelope, Unreadable};
 use super::fabric::QueuePair;
 use super::port::Shared;
+use crate::seal::Altered;
 use crate::server::{Handler, PeerInfo};
 
 /// Why a host ends a link.
@@ -28,7 +30,9 @@ enum Fault {
     #[error(transparent)]
     Verbs(#[from] VerbsError),
     #[error(transparent)]
-    Decode(#[from] forebay_wire::DecodeError),
+    Message(#[from] Unreadable),
+    #[error(transparent)]
+    Payload(#[from] Altered),
     #[error("a request ended without a reply: {0}")]
     Handler(#[from] JoinError),
     #[error("the caller broke the protocol: {0}")]
@@ -37,18 +41,19 @@ enum Fault {
 
 /// What a request needs from the queue pair next. A permit is one of the host's transfers.
 enum Step {
-    Read(Request, Remote, OwnedSemaphorePermit),
-    Reply { id: u64, body: Bytes, payload: Bytes, write: Option<(Remote, OwnedSemaphorePermit)> },
+    Read(Request, Option<Seal>, Remote, OwnedSemaphorePermit),
+    Reply { id: u64, body: Bytes, payload: Bytes, write: Option<(Remote, Option<Seal>, OwnedSemaphorePermit)> },
 }
 
 struct ServedLink {
     pair: Box<dyn QueuePair>,
+    envelope: Envelope,
     port: Arc<Shared>,
     handler: Arc<dyn Handler>,
     peer: Arc<PeerInfo>,
     steps: JoinSet<Step>,
     /// By request id.
-    reading: HashMap<u64, (Request, OwnedSemaphorePermit)>,
+    reading: HashMap<u64, (Request, Option<Seal>, OwnedSemaphorePermit)>,
     writing: HashMap<u64, OwnedSemaphorePermit>,
     /// Requests whose replies have not been posted.
     unanswered: usize,
@@ -59,13 +64,15 @@ struct ServedLink {
 /// Serves a link until it fails or the sender of `open` is dropped.
 pub(super) async fn run(
     pair: Box<dyn QueuePair>,
+    envelope: Envelope,
     port: Arc<Shared>,
     handler: Arc<dyn Handler>,
     peer: Arc<PeerInfo>,
     open: watch::Receiver<()>,
 ) {
     let (steps, reading, writing) = (JoinSet::new(), HashMap::new(), HashMap::new());
-    let mut link = ServedLink { pair, port, handler, peer, steps, reading, writing, unanswered: 0, unsent: 0 };
+    let mut link =
+        ServedLink { pair, envelope, port, handler, peer, steps, reading, writing, unanswered: 0, unsent: 0 };
     match link.run(open).await {
         Ok(()) => {}
         Err(Fault::Verbs(error)) => tracing::debug!(name = link.peer.name, %error, "RDMA link lost"),
@@ -90,9 +97,14 @@ impl ServedLink {
 
     fn complete(&mut self, completed: Completed) -> Result<(), Fault> {
         match completed {
-            Completed::Received(message) => self.receive(forebay_wire::decode(&message)?)?,
+            Completed::Received(message) => {
+                let (request, seal) = self.envelope.unpack(message)?;
+                self.receive(request, seal)?;
+            }
             Completed::Read(id, payload) => {
-                let (request, _permit) = self.reading.remove(&id).ok_or(Fault::Protocol("a repeated request id"))?;
+                let (request, seal, _permit) =
+                    self.reading.remove(&id).ok_or(Fault::Protocol("a repeated request id"))?;
+                let payload = self.envelope.open(payload, seal, false)?;
                 self.handle(request, payload);
             }
             Completed::Sent(id) => {
@@ -103,7 +115,7 @@ impl ServedLink {
         Ok(())
     }
 
-    fn receive(&mut self, request: Request) -> Result<(), Fault> {
+    fn receive(&mut self, request: Request, seal: Option<Seal>) -> Result<(), Fault> {
         // A caller can use a credit again before the completion of the reply that returned it has been seen here.
         if self.unanswered >= CREDITS || self.unsent > 2 * CREDITS {
             return Err(Fault::Protocol("more requests than credits"));
@@ -120,10 +132,10 @@ impl ServedLink {
                 return Err(Fault::Protocol("a payload that is empty or over the limit"));
             }
             Payload::Remote(from) => match self.port.transfers.clone().try_acquire_owned() {
-                Ok(permit) => self.perform(Step::Read(request, from, permit))?,
+                Ok(permit) => self.perform(Step::Read(request, seal, from, permit))?,
                 Err(_) => {
                     let port = self.port.clone();
-                    self.steps.spawn(async move { Step::Read(request, from, permit(&port).await) });
+                    self.steps.spawn(async move { Step::Read(request, seal, from, permit(&port).await) });
                 }
             },
         }
@@ -133,12 +145,21 @@ impl ServedLink {
     fn handle(&mut self, request: Request, payload: Bytes) {
         let (port, handler, peer) = (self.port.clone(), self.handler.clone(), self.peer.clone());
         port.rdma_bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
+        let is_sealed = self.envelope.is_sealed();
         self.steps.spawn(async move {
             let deadline = Duration::from_millis(request.deadline_ms.into());
-            let (body, payload) = handler.handle(&peer, Service::Chunk, request.body, payload, deadline).await;
+            let (body, mut payload) = handler.handle(&peer, Service::Chunk, request.body, payload, deadline).await;
             let write = match request.target {
                 Some(to) if (INLINE_BYTES + 1..=to.len as usize).contains(&payload.len()) => {
-                    Some((Remote { len: payload.len() as u32, ..to }, permit(&port).await))
+                    let (to, permit) = (Remote { len: payload.len() as u32, ..to }, permit(&port).await);
+                    if !is_sealed {
+                        Some((to, None, permit))
+                    } else if let Some((sealed, seal)) = envelope::seal(&payload.clone().into()) {
+                        payload = sealed;
+                        Some((to, Some(seal), permit))
+                    } else {
+                        None
+                    }
                 }
                 _ => None,
             };
@@ -148,38 +169,44 @@ impl ServedLink {
 
     fn perform(&mut self, step: Step) -> Result<(), Fault> {
         match step {
-            Step::Read(request, from, permit) => {
+            Step::Read(request, seal, from, permit) => {
                 if !self.pair.read(request.id, from)? {
                     return self.decline(request.id, false);
                 }
-                self.reading.insert(request.id, (request, permit));
+                self.reading.insert(request.id, (request, seal, permit));
                 Ok(())
             }
-            Step::Reply { id, body, payload, write: Some((to, permit)) } => {
+            Step::Reply { id, body, payload, write: Some((to, seal, permit)) } => {
                 let Some((data, _)) = self.pair.registered(payload) else { return self.decline(id, true) };
                 self.writing.insert(id, permit);
-                self.reply(id, body, Payload::Remote(to), Some((data, to)))
+                self.reply(id, body, Payload::Remote(to), seal, Some((data, to)))
             }
             Step::Reply { id, payload, .. } if payload.len() > INLINE_BYTES => self.decline(id, true),
-            Step::Reply { id, body, payload, .. } => self.reply(id, body, Payload::Inline(payload), None),
+            Step::Reply { id, body, payload, .. } => self.reply(id, body, Payload::Inline(payload), None, None),
         }
     }
 
-    fn reply(&mut self, id: u64, body: Bytes, payload: Payload, write: Option<(Bytes, Remote)>) -> Result<(), Fault> {
+    fn reply(
+        &mut self,
+        id: u64,
+        body: Bytes,
+        payload: Payload,
+        seal: Option<Seal>,
+        write: Option<(Bytes, Remote)>,
+    ) -> Result<(), Fault> {
         let bytes = match &payload {
             Payload::Inline(payload) => payload.len() as u64,
             Payload::Remote(written) => written.len.into(),
         };
-        let message = forebay_wire::encode(&Reply { id, outcome: Outcome::Done { body, payload } });
-        if message.len() > MESSAGE_BYTES {
-            return self.decline(id, true);
-        }
+        let reply = Reply { id, outcome: Outcome::Done { body, payload } };
+        let Some(message) = self.envelope.pack(&reply, seal.as_ref()) else { return self.decline(id, true) };
         self.port.rdma_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.send(id, message, write)
     }
 
     fn decline(&mut self, id: u64, handled: bool) -> Result<(), Fault> {
-        self.send(id, forebay_wire::encode(&Reply { id, outcome: Outcome::UseTcp { handled } }), None)
+        let message = self.envelope.pack(&Reply { id, outcome: Outcome::UseTcp { handled } }, None);
+        self.send(id, message.expect("a few bytes fit"), None)
     }
 
     fn send(&mut self, id: u64, message: Vec<u8>, write: Option<(Bytes, Remote)>) -> Result<(), Fault> {

@@ -41,7 +41,7 @@ pub(crate) struct Transport {
     failures: Mutex<BTreeMap<String, String>>,
     tcp_bytes: AtomicU64,
     rdma_bytes: AtomicU64,
-    /// Whether the latest connection for chunks has left TLS.
+    /// Whether the latest connection for chunks is in clear text.
     is_clear: AtomicBool,
 }
 

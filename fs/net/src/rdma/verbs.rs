@@ -51,9 +51,11 @@ impl Fabric for Devices {
     async fn connect(
         &self,
         peer: SocketAddr,
+        is_sealed: bool,
         private_data: &PrivateData,
     ) -> Result<(Box<dyn QueuePair>, PrivateData), VerbsError> {
-        let (pair, theirs) = self.0.connect(peer, private_data).await?;
+        let access = if is_sealed { Access::Staged } else { Access::Exposed };
+        let (pair, theirs) = self.0.connect(peer, access, private_data).await?;
         Ok((Box::new(pair), theirs))
     }
 

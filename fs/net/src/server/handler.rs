@@ -30,7 +30,7 @@ pub struct PeerInfo {
 pub struct ClearChunks {
     /// On the connections that carry only chunks.
     pub over_tcp: bool,
-    /// On RDMA links. They have no encryption, so they are refused otherwise.
+    /// On RDMA links. Otherwise they are sealed, and the previous release gets none.
     pub over_rdma: bool,
 }
 
@@ -67,10 +67,10 @@ pub trait Handler: Send + Sync + 'static {
         Err(Rejection::Unknown)
     }
 
-    /// Where chunks may be clear. The server closes the connections that a change affects. By default that is only on
-    /// the RDMA port that the server was given, if any.
+    /// Where chunks may be clear. The server closes the connections that a change affects, except that a sealed link
+    /// stays. By default nothing is clear.
     fn clear_chunks(&self) -> watch::Receiver<ClearChunks> {
-        watch::channel(ClearChunks { over_tcp: false, over_rdma: true }).1
+        watch::channel(ClearChunks { over_tcp: false, over_rdma: false }).1
     }
 
     /// Returns, with the reason, when a peer's connection and links must be closed.

@@ -49,7 +49,7 @@ async fn collect(host: Arc<Inner>, cold: ColdBytes) -> Page {
     page.add(names::HOST_LEASE_TABLE_RATIO, &[], fill);
     page.add(names::HOST_LEASES_EVICTED, &[], counts.get(stats::LEASES_EVICTED));
     page.add(names::HOST_DENIED_REQUESTS, &[], counts.get(stats::DENIED_REQUESTS));
-    page.add(names::HOST_RDMA_LISTENING, &[], u8::from(host.rdma.listening().is_ok() && !host.access.refuses_rdma()));
+    page.add(names::HOST_RDMA_LISTENING, &[], u8::from(host.rdma.listening().is_ok()));
     page.add(names::HOST_PANICKED, &[], counts.get(stats::PANICKED));
     page.add(names::HOST_TIME_SECONDS, &[], counts.get(stats::WALL_CLOCK_MS) as f64 / 1000.0);
     let Some(member) = host.member() else { return page };

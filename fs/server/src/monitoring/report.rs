@@ -29,7 +29,7 @@ impl Inner {
                 .map(|drive| DrivePath { uuid: drive.uuid, path: drive.path.display().to_string() })
                 .collect(),
             findings: self.member().map(|member| member.scrubs.findings()).unwrap_or_default(),
-            rdma_problem: self.rdma.problem().filter(|_| !self.access.refuses_rdma()),
+            rdma_problem: self.rdma.problem(),
             key_problem: self.member().and_then(|member| member.keyring.problem()),
         }
     }

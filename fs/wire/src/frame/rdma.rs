@@ -2,7 +2,8 @@
 //!
 //! A caller sends an empty frame of [`Kind::RdmaOffer`](super::Kind::RdmaOffer) over TCP and gets an [`Offer`]. On the
 //! link, each [`Request`] and each [`Reply`] is one SEND. The adapter checks their integrity, so they have no frame
-//! header; the TCP handshake has already compared versions.
+//! header; the TCP handshake has already compared versions. On a sealed link an optional [`Seal`] follows each, and the
+//! two are encrypted together.
 
 use std::net::SocketAddr;
 
@@ -34,6 +35,22 @@ pub enum Offer {
         /// Why not.
         reason: String,
     },
+    /// As [`Self::Listening`], for a link that is encrypted. Since version 22.
+    Sealed {
+        /// Where it listens, most promising first.
+        addresses: Vec<SocketAddr>,
+        /// Identifies the offer in the connection request.
+        nonce: Nonce,
+    },
+}
+
+/// What opens the [`Payload::Remote`] of a message on a sealed link. It holds a secret, so it has no `Debug`.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Seal {
+    /// Drawn for this payload alone.
+    pub key: [u8; 32],
+    /// The length and the tag of each of the payload's records.
+    pub records: Vec<(u32, [u8; 16])>,
 }
 
 /// A range of the caller's registered memory.

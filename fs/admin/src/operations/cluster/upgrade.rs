@@ -25,8 +25,7 @@ impl Operation for Status {
 /// afterwards.
 ///
 /// Fails while a host is down or runs an older release. Clients of the previous release keep working. It is safe
-/// to run again. From then on all traffic is encrypted, and RDMA is off unless `cluster auth enforce --rdma-plain` has
-/// allowed it.
+/// to run again. From then on all traffic is encrypted, unless `cluster auth enforce --rdma-plain` has exempted RDMA.
 #[derive(Args)]
 pub struct Finish {}
 
