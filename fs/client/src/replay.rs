@@ -10,7 +10,7 @@ mod pieces;
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, PoisonError};
 
-use forebay_types::{Cred, Errno, InodeId, ShardId, limits};
+use forebay_types::{Cred, Errno, InodeId, ShardId, is_planted, limits};
 use forebay_wire::level::Level;
 use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Named, Overlap, Replay, ReplayedOp};
 
@@ -130,7 +130,7 @@ impl Shards {
                 vec![ReplayedOp::new(logged, Named::default())]
             }
         };
-        let replay = match fence {
+        let replay = match fence.filter(|_| !is_planted("logs-without-leases")) {
             Some(Fence::Batch { .. }) => self.leases.delegations.look(|mirrors| mirrors.batch_to_replay(shard)),
             Some(Fence::Piece { .. }) => self
                 .leases

@@ -3,7 +3,7 @@
 //! This crate uses the `raft` crate to replicate a shard's log and reports which entries are committed. All groups of a
 //! host share one store, so a single flush covers the appends of all of them.
 //!
-//! A single owner, either a thread or a simulator, drives each [`Group`]:
+//! A single owner, such as a thread, drives each [`Group`]:
 //!
 //! ```text
 //! group.step(message); group.tick(&mut dice); group.propose(data)?;     // in any number and order

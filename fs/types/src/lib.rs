@@ -19,6 +19,7 @@ mod ids;
 mod lease;
 pub mod limits;
 mod lock;
+mod planted;
 mod quota;
 pub mod size;
 mod time;
@@ -38,6 +39,9 @@ pub use ids::{
 };
 pub use lease::LeaseMode;
 pub use lock::{FileLock, LockKind, LockMode, LockSet, LockSpan};
+#[cfg(feature = "simulation")]
+pub use planted::PLANTED_BUG;
+pub use planted::is_planted;
 pub use quota::{DEFAULT_GRACE_SECS, Limits, OverSince, Owner, Quota, Space};
 pub use size::parse_size;
 pub use time::Timestamp;

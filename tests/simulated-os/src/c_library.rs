@@ -80,7 +80,7 @@ replace! {
     }
 
     fn nanosleep(time: *const timespec, left: *mut timespec) -> c_int {
-        scheduler::sleep(duration(&*time));
+        scheduler::wait(None, scheduler::after(duration(&*time)));
         Some(0)
     }
 
@@ -154,11 +154,12 @@ fn duration(time: &timespec) -> Duration {
 }
 
 fn futex_wait(address: usize, operation: c_int, timeout: Option<&timespec>) -> Result<usize, c_int> {
-    let until = match operation {
-        libc::FUTEX_WAIT => timeout.map(|time| scheduler::now() + duration(time)),
-        libc::FUTEX_WAIT_BITSET => timeout.map(|time| duration(time).saturating_sub(scheduler::origin(false))),
+    let left = match operation {
+        libc::FUTEX_WAIT => timeout.map(duration),
+        libc::FUTEX_WAIT_BITSET => timeout.map(|time| duration(time).saturating_sub(scheduler::shown(false))),
         _ => panic!("futex operation {operation} is not simulated"),
     };
+    let until = left.and_then(scheduler::after);
     if scheduler::wait(Some(Event::Futex(address)), until) { Ok(0) } else { Err(libc::ETIMEDOUT) }
 }
 

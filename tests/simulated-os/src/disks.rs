@@ -52,6 +52,8 @@ pub enum Condition {
     Failing,
     /// Every write fails.
     Full,
+    /// The metadata store acknowledges flushes without performing them.
+    Lying,
 }
 
 #[derive(Default)]
@@ -97,7 +99,8 @@ impl Machine {
     /// Loses some of the writes that were not flushed: any blocks of a drive, and the end of the store's log.
     pub fn lose_unflushed_writes(self) {
         self.with(|disks| {
-            disks.store.crash(random::pick(&[0, random::below(disks.store.unflushed() + 1)]));
+            let lies = disks.conditions.get(&Device::Metadata) == Some(&Condition::Lying);
+            disks.store.crash(if lies { 0 } else { random::pick(&[0, random::below(disks.store.unflushed() + 1)]) });
             for drive in &mut disks.drives {
                 let lost_one_in = random::pick(&[1, 2, 30]);
                 let kept = drive.unflushed.drain(..).filter(|_| !random::one_in(lost_one_in));
@@ -135,6 +138,14 @@ impl Machine {
             current.extend(copy.clone());
             durable.extend(copy);
         });
+    }
+
+    /// Deletes the first row of its metadata store at or after a key.
+    pub fn lose_row(self, from: &[u8]) {
+        let store = self.with(|disks| disks.store.clone());
+        let rows = store.scan(from, &[0xff; 64], 1).expect("memory does not fail");
+        let writes = rows.into_iter().map(|(key, _)| (key, None)).collect();
+        store.write(Batch { writes }, Durability::Flushed).expect("memory does not fail");
     }
 
     /// Copies its disks at one instant.
@@ -308,7 +319,8 @@ impl Kv for OpenStore {
         let checked = if self.is_out_of_space() { Err(libc::ENOSPC) } else { Device::Metadata.check(true) };
         self.is_out_of_space.store(checked == Err(libc::ENOSPC), Relaxed);
         checked.map_err(|errno| KvError { reason: std::io::Error::from_raw_os_error(errno).to_string() })?;
-        self.rows.write(batch, durability)?;
+        let lies = Device::Metadata.condition() == Condition::Lying;
+        self.rows.write(batch, if lies { Durability::Buffered } else { durability })?;
         // A crash can also come between the flush and its result.
         if waits && random::one_in(4) {
             Device::Metadata.wait();

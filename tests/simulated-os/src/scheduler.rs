@@ -22,6 +22,8 @@ static SCHEDULER: LazyLock<Mutex<Scheduler>> = LazyLock::new(Mutex::default);
 
 thread_local! {
     static CURRENT: Cell<Option<ThreadId>> = const { Cell::new(None) };
+    /// The machine whose clocks this thread reads in place of its own.
+    static BORROWED: Cell<Option<Machine>> = const { Cell::new(None) };
 }
 
 pub(crate) type ThreadId = usize;
@@ -58,11 +60,33 @@ struct ProcessState {
     held: Vec<ThreadId>,
 }
 
+/// How a machine's clocks differ from the simulated time.
+#[derive(Clone, Copy, Default)]
+struct Clock {
+    /// Only the wall clock takes steps.
+    step_s: i64,
+    /// The seconds that they have gained per second `since` that time, when they were `gained_ns` ahead.
+    drift: f64,
+    since: Duration,
+    gained_ns: i64,
+}
+
+impl Clock {
+    fn current() -> Self {
+        let machine = BORROWED.get().unwrap_or_else(Machine::current);
+        lock(&SCHEDULER).clocks[machine.0]
+    }
+
+    fn ahead_ns(self) -> i64 {
+        self.gained_ns + ((now() - self.since).as_nanos() as f64 * self.drift) as i64
+    }
+}
+
 #[derive(Default)]
 struct Scheduler {
     threads: Vec<Thread>,
     processes: Vec<ProcessState>,
-    clock_steps_s: Vec<i64>,
+    clocks: Vec<Clock>,
     ready: Vec<ThreadId>,
     timers: BTreeSet<(Duration, ThreadId)>,
     waiters: BTreeSet<(Event, ThreadId)>,
@@ -113,7 +137,7 @@ impl Scheduler {
 
 pub(crate) fn start(machines: usize) {
     let mut scheduler = lock(&SCHEDULER);
-    scheduler.clock_steps_s = vec![0; machines];
+    scheduler.clocks = vec![Clock::default(); machines];
     let process = scheduler.add_process(Machine(0));
     CURRENT.set(Some(scheduler.add_thread(process)));
 }
@@ -128,18 +152,21 @@ pub fn set_preemption(one_in: Option<usize>) {
     lock(&SCHEDULER).preempts_one_in = one_in;
 }
 
-/// What a clock of the calling thread's machine showed at the start.
-pub(crate) fn origin(is_wall: bool) -> Duration {
-    if !is_wall {
-        return UPTIME_START;
-    }
-    let machine = Machine::current();
-    Duration::from_secs((WALL_START_S + lock(&SCHEDULER).clock_steps_s[machine.0]) as u64)
+/// What a clock of the calling thread's machine shows.
+pub(crate) fn shown(is_wall: bool) -> Duration {
+    let clock = Clock::current();
+    let origin = if is_wall { Duration::from_secs((WALL_START_S + clock.step_s) as u64) } else { UPTIME_START };
+    origin + Duration::from_nanos(NOW_NS.load(Relaxed).saturating_add_signed(clock.ahead_ns()))
+}
+
+/// The simulated time at which that machine's clocks will have advanced by so much, if ever.
+pub(crate) fn after(time: Duration) -> Option<Duration> {
+    now().checked_add(Duration::try_from_secs_f64(time.as_secs_f64() / (1.0 + Clock::current().drift)).ok()?)
 }
 
 pub(crate) fn look_at_clock(is_wall: bool) -> Duration {
     NOW_NS.fetch_add(LOOK_NS, Relaxed);
-    origin(is_wall) + now()
+    shown(is_wall)
 }
 
 pub(crate) fn is_simulated() -> bool {
@@ -245,7 +272,21 @@ impl Machine {
 
     /// Moves its wall clock.
     pub fn step_clock(self, secs: i64) {
-        lock(&SCHEDULER).clock_steps_s[self.0] += secs;
+        lock(&SCHEDULER).clocks[self.0].step_s += secs;
+    }
+
+    /// From now on its clocks gain this many seconds per second, which must be above -1.
+    pub fn set_drift(self, drift: f64) {
+        let clock = &mut lock(&SCHEDULER).clocks[self.0];
+        *clock = Clock { drift, since: now(), gained_ns: clock.ahead_ns(), ..*clock };
+    }
+
+    /// Runs work that does not wait, and that reads this machine's clocks.
+    pub fn with_clock<T>(self, work: impl FnOnce() -> T) -> T {
+        let before = BORROWED.replace(Some(self));
+        let result = work();
+        BORROWED.set(before);
+        result
     }
 }
 

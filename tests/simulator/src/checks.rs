@@ -68,7 +68,7 @@ async fn check_listings(fs: &Filesystem) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn check_structure(fs: &Filesystem) -> anyhow::Result<()> {
+pub async fn check_structure(fs: &Filesystem) -> anyhow::Result<()> {
     let summary = fs.checker().run(false, |_| {}).await?;
     ensure!(summary.complete && summary.findings.is_empty(), "fsck: {:?}", summary.findings);
     Ok(())

@@ -122,11 +122,11 @@ async fn until_writing(host: Machine, latest: Duration) {
     }
 }
 
-fn cut(from: Machine, to: Machine, is_cut: bool) {
+pub fn cut(from: Machine, to: Machine, is_cut: bool) {
     change_link(from, to, |link| link.cuts = if is_cut { link.cuts + 1 } else { link.cuts - 1 });
 }
 
-fn isolate(machine: Machine, is_cut: bool) {
+pub fn isolate(machine: Machine, is_cut: bool) {
     for other in (0..MACHINES).map(Machine) {
         cut(machine, other, is_cut);
         cut(other, machine, is_cut);

@@ -4,6 +4,8 @@
 //! [`administrator`] then work while [`faults`] come and go. The [`model`] says what each read may return, and [`checks`]
 //! examines the cluster once the faults have stopped. Each seed runs in a process of its own.
 //!
+//! One of the [`scripts`] can take the place of that plan and its programs.
+//!
 //! Every sleep here takes simulated time only.
 #![forbid(unsafe_code)]
 
@@ -14,6 +16,7 @@ mod faults;
 mod model;
 mod plan;
 mod programs;
+mod scripts;
 mod site;
 mod survey;
 
@@ -54,6 +57,12 @@ struct Arguments {
     /// Strike with these kinds of fault, in place of those that each seed draws.
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     faults: Vec<Fault>,
+    /// Run this script, such as those in tests/simulator/scripts. Each seed draws its choices.
+    #[arg(long, value_name = "FILE", conflicts_with = "faults", value_parser = |path: &str| std::fs::canonicalize(path))]
+    script: Option<PathBuf>,
+    /// Also run the script's lines that plant a bug.
+    #[arg(long, requires = "script")]
+    with_bug: bool,
     /// Print what all processes log, such as info or info,forebay_simulator=debug.
     #[arg(long, value_name = "FILTER", default_value = "off", value_parser = log_filter)]
     log: String,
@@ -91,8 +100,18 @@ fn main() -> ExitCode {
     }));
     forebay_server::SIMULATED_STORE.get_or_init(|| os::disks::open_store);
     os::disks::ON_WRITE.get_or_init(|| chunks::check_write);
+    let script = arguments.script.map(|path| std::fs::read_to_string(path).expect("the script is a text file"));
     os::start(arguments.seeds[0], site::MACHINES);
-    Machine(0).spawn(|| site::runtime().block_on(simulate(arguments.faults)));
+    Machine(0).spawn(move || {
+        let runtime = site::runtime();
+        match script {
+            Some(script) => runtime.block_on(scripts::run(&script, arguments.with_bug)),
+            None => runtime.block_on(simulate(arguments.faults)),
+        }
+        let (seconds, counts) = (os::now().as_secs(), model::model().counts());
+        println!("{seconds} s, trace {:016x}, {counts}", os::network::trace());
+        os::exit(0)
+    });
     loop {
         std::thread::park();
     }
@@ -110,9 +129,6 @@ async fn simulate(faults: Vec<Fault>) {
     };
     tokio::join!(faults, administrator.work());
     checks::at_the_end(&site, administrator).await;
-    let (seconds, counts) = (os::now().as_secs(), model::model().counts());
-    println!("{seconds} s, trace {:016x}, {counts}", os::network::trace());
-    os::exit(0)
 }
 
 /// Fails unless the work ends in time.

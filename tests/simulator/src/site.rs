@@ -9,7 +9,7 @@ use std::time::Duration;
 use forebay_admin::operations::{Connection, ConnectionFlags, Frontend, Operation, cluster, filesystem, tier};
 use forebay_client::{ClientOptions, Cluster, Filesystem};
 use forebay_net::{ClusterKey, DEFAULT_PORT, Role, call_cluster};
-use forebay_server::{DEFAULT_MAX_LEASES, DriveSpec, Host, HostConfig, HostMemory};
+use forebay_server::{DriveSpec, Host, HostConfig, HostMemory};
 use forebay_simulated_os::{Machine, Process};
 use forebay_types::{Cred, Uuid};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest, Formation, FormingHost};
@@ -31,6 +31,10 @@ pub fn name(machine: Machine) -> String {
         n @ 1..FIRST_NODE => format!("s{n}"),
         n => format!("n{n}"),
     }
+}
+
+pub fn is_host(machine: Machine) -> bool {
+    (1..FIRST_NODE).contains(&machine.0)
 }
 
 pub fn runtime() -> Runtime {
@@ -76,7 +80,7 @@ fn serve(plan: &Plan) {
         key: key(),
         master_key: "master.key".into(),
         trim: false,
-        most_leases: DEFAULT_MAX_LEASES,
+        most_leases: plan.most_leases,
         metadata_threads: plan.host_threads,
         split_above: plan.split_above,
         memory: HostMemory::SMALL,

@@ -34,17 +34,18 @@ fn check_tmpfs() -> Result<(), String> {
 }
 
 /// Returns the simulated seconds, or `None` if the seed has failed.
-fn run_seed(seed: u64, processor: usize, Arguments { log, faults, .. }: &Arguments) -> Option<u64> {
-    let faults = String::from_iter(
-        faults.iter().filter_map(ValueEnum::to_possible_value).map(|kind| format!(" --faults={}", kind.get_name())),
-    );
+fn run_seed(seed: u64, processor: usize, Arguments { log, faults, script, with_bug, .. }: &Arguments) -> Option<u64> {
+    let faults = faults.iter().filter_map(ValueEnum::to_possible_value);
+    let mut options = Vec::from_iter(faults.map(|kind| format!("--faults={}", kind.get_name())));
+    options.extend(script.iter().map(|path| format!("--script={}", path.display())));
+    options.extend(with_bug.then(|| "--with-bug".into()));
     let program = std::env::current_exe().expect("/proc is mounted");
     // tmpfs lists a directory in the same order every time.
     let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(TMPFS).expect("it is writable");
     let _in_use = File::open(&dir).and_then(|file| file.lock().map(|()| file)).expect("it has just been made");
     let mut command = Command::new(&program);
     command.args([&seed.to_string(), "--processor", &processor.to_string(), "--log", log, "--inside"]).arg(dir.path());
-    command.args(faults.split_whitespace());
+    command.args(&options);
     let output = command.env_clear().env("FOREBAY_SITE", "none").stderr(Stdio::inherit()).output().expect("it starts");
     let text = String::from_utf8_lossy(&output.stdout);
     let seconds = text.split(' ').next().and_then(|word| word.parse().ok()).filter(|_| output.status.success());
@@ -53,7 +54,7 @@ fn run_seed(seed: u64, processor: usize, Arguments { log, faults, .. }: &Argumen
         None => {
             let cause = check_tmpfs().err().map_or(String::new(), |cause| format!("\n  probable cause: {cause}"));
             println!("seed {seed} FAILED ({}) {}{cause}", output.status, text.trim_end());
-            println!("  repeat it: {} {seed}{faults} --log info", program.display());
+            println!("  repeat it: {} {seed} --log info {}", program.display(), options.join(" "));
         }
     }
     seconds

@@ -1,10 +1,16 @@
 //! Runs the simulator on fixed seeds, and with `--long` on fresh ones.
 
-use std::process::Command;
+use std::process::{Command, Output};
+use std::sync::Mutex;
+
+/// Tests run in their package's directory.
+fn run(arguments: &str) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_forebay-simulator")).args(arguments.split(' ')).output().unwrap()
+}
 
 /// Returns the line of each seed.
 fn simulate(arguments: &str) -> Vec<String> {
-    let output = Command::new(env!("CARGO_BIN_EXE_forebay-simulator")).args(arguments.split(' ')).output().unwrap();
+    let output = run(arguments);
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
     println!("{text}");
@@ -33,9 +39,60 @@ fn guards_store_the_work_of_killed_clients() {
     assert!(lines.iter().any(|line| line.contains(" recoveries")), "{lines:?}");
 }
 
+fn fresh_seeds(default_seconds: &str) -> String {
+    let variable = |name, default: &str| std::env::var(name).unwrap_or_else(|_| default.into());
+    format!("--from {} --seconds {}", variable("FOREBAY_SEED", "1"), variable("FOREBAY_SIM_SECONDS", default_seconds))
+}
+
 #[test]
 fn long_fresh_seeds() {
-    let variable = |name, default: &str| std::env::var(name).unwrap_or_else(|_| default.into());
-    let (first, seconds) = (variable("FOREBAY_SEED", "1"), variable("FOREBAY_SIM_SECONDS", "600"));
-    assert!(!simulate(&format!("--from {first} --seconds {seconds}")).is_empty());
+    assert!(!simulate(&fresh_seeds("600")).is_empty());
+}
+
+#[test]
+fn fixed_seeds_of_the_random_script() {
+    assert_eq!(simulate("1 2 --script scripts/random.txt").len(), 2);
+}
+
+#[test]
+fn operations_go_on_soon_after_a_host_is_killed() {
+    assert_eq!(simulate("1 2 --script scripts/failover.txt").len(), 2);
+}
+
+#[test]
+fn long_fresh_seeds_of_the_random_script() {
+    assert!(!simulate(&format!("{} --script scripts/random.txt", fresh_seeds("240"))).is_empty());
+}
+
+/// Calls `check` with the path of each script in a directory, on all processors.
+fn for_each_script(dir: &str, check: impl Fn(&str) + Sync) {
+    let paths = Vec::from_iter(std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()));
+    assert!(!paths.is_empty());
+    let paths = Mutex::new(paths);
+    let next = || paths.lock().unwrap().pop();
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().unwrap().get() {
+            scope.spawn(|| std::iter::from_fn(next).for_each(|path| check(path.to_str().unwrap())));
+        }
+    });
+}
+
+#[test]
+fn each_planted_bug_is_caught() {
+    for_each_script("scripts/bugs", |path| {
+        let script = std::fs::read_to_string(path).unwrap();
+        let message = script.lines().find_map(|line| line.strip_prefix("# Caught by: ")).unwrap();
+        let text = String::from_utf8(run(&format!("1 --with-bug --script {path}")).stdout).unwrap();
+        assert!(text.contains(message), "{path} should fail with '{message}': {text}");
+    });
+}
+
+#[test]
+fn the_scripts_pass_without_their_bugs() {
+    for_each_script("scripts/bugs", |path| drop(simulate(&format!("1 --script {path}"))));
+}
+
+#[test]
+fn long_the_scripts_pass_with_more_seeds() {
+    for_each_script("scripts/bugs", |path| drop(simulate(&format!("2 3 4 5 --jobs 1 --script {path}"))));
 }

@@ -7,7 +7,7 @@ use toml::Table;
 use super::tree::{File, Finding, Tree};
 
 /// The crates of `fs/`, from the innermost out. A crate may depend on those before it.
-const LIST: [&str; 32] = [
+const LIST: [&str; 31] = [
     "types",
     "wire",
     "program",
@@ -39,7 +39,6 @@ const LIST: [&str; 32] = [
     "csi",
     "admin",
     "cli",
-    "sim",
 ];
 /// The crates outside `fs/`, each with its allowed dependencies.
 const JOB_SIDE: [(&str, &[&str]); 7] = [

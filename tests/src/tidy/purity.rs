@@ -4,7 +4,7 @@
 use super::tree::{File, Finding, Tree};
 
 /// Folders of the pure crates.
-const PURE: [&str; 14] = [
+const PURE: [&str; 13] = [
     "fs/types/",
     "fs/wire/",
     "fs/env/",
@@ -18,7 +18,6 @@ const PURE: [&str; 14] = [
     "fs/tier/",
     "stager/directive/",
     "stager/src/core/",
-    "fs/sim/",
 ];
 /// Paths that pure code may not use, each with the fix.
 const IMPURE: [(&str, &str); 9] = [
@@ -58,6 +57,11 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
         // Benchmarks measure pure code from outside.
         if is_pure(&file.path) && !file.is_test() && !file.path.contains("/benches/") {
             found.extend(impure(file));
+        }
+        // The test build has the feature `simulation` in all programs.
+        if !file.path.starts_with("tests/") && !file.path.starts_with("fs/types/") && file.text.contains("PLANTED_BUG")
+        {
+            found.push(Finding::new(&file.path, 1, "only the simulator may plant a bug: call is_planted"));
         }
         if !UNSAFE.iter().any(|folder| file.path.starts_with(folder)) {
             found.extend(unsafe_code(file));

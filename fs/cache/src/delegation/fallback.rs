@@ -137,3 +137,7 @@ fn changes_entries(op: &MutateOp) -> bool {
             | MutateOp::ReplaceUnchanged { .. }
     )
 }
+
+#[cfg(test)]
+#[path = "fallback_tests.rs"]
+mod tests;

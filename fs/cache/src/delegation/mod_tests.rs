@@ -339,7 +339,7 @@ fn work_on_a_whole_tree_requests_delegations() {
     assert_eq!(world.delegation_cache.is_wanted(&mkdir(dir(53)), then + 3 * ttl_entry), None, "it is done");
 }
 
-/// Otherwise the shard would return an inode that this client has removed (simulator seed 51).
+/// Otherwise the shard would return an inode that this client has removed.
 #[test]
 fn log_is_sent_before_accessing_a_removed_inode() {
     let mut world = World::new(1);
@@ -356,7 +356,7 @@ fn log_is_sent_before_accessing_a_removed_inode() {
     assert_eq!(world.delegation_cache.read(true, false, &Cred::ROOT, &getattr), LocalResult::Nothing);
 }
 
-/// A lost batch must not be resent (simulator seed 22).
+/// A lost batch must not be resent.
 #[test]
 fn lost_batch_is_not_in_flight() {
     let mut world = World::new(1);
@@ -377,7 +377,7 @@ fn lost_batch_is_not_in_flight() {
     );
 }
 
-/// A shard that has not seen a local `rmdir` would still delegate the removed directory (simulator seed 1469).
+/// A shard that has not seen a local `rmdir` would still delegate the removed directory.
 #[test]
 fn locally_removed_directory_is_not_delegated() {
     let (mut world, parent) = two();
@@ -401,7 +401,7 @@ fn locally_removed_directory_is_not_delegated() {
 }
 
 /// A leader with a slow disk applies a batch after processing a registration, but answers the batch first. Trusting the
-/// registration's reply would drop all unsent operations (simulator seed 290593233081317481).
+/// registration's reply would drop all unsent operations.
 #[test]
 fn registration_overtaken_by_a_batch_is_retried() {
     let (mut world, parent) = two();
@@ -418,7 +418,7 @@ fn registration_overtaken_by_a_batch_is_retried() {
 }
 
 /// The session registers while a batch's reply is late. It already holds leases on the batch's new inodes. Unless it
-/// reclaims them, the shard rejects its later operations on them (simulator seed 50000227).
+/// reclaims them, the shard rejects its later operations on them.
 #[test]
 fn inodes_being_created_are_reclaimed_but_optional() {
     let (mut world, parent) = two();
@@ -450,7 +450,7 @@ fn inodes_being_created_are_reclaimed_but_optional() {
 }
 
 /// A shard over its lease limit revokes a new file's lease at once, and the revocation arrives after the directory was
-/// released. The file must still be flushed before others read it (simulator seed 14182743802619482781).
+/// released. The file must still be flushed before others read it.
 #[test]
 fn ungranted_lease_is_tracked_until_revoked_or_lost() {
     let (mut world, parent) = two();

@@ -260,7 +260,7 @@ fn flush_delays_every_release_and_is_reclaimed() {
     assert_eq!(cache.exclusive(SHARD), []);
 }
 
-/// A slow RPC changes a directory whose lease is released and acquired again meanwhile (simulator seed 123).
+/// A slow RPC changes a directory whose lease is released and acquired again meanwhile.
 #[test]
 fn overtaken_grant_still_updates_attributes() {
     let mut cache = good();
@@ -274,7 +274,7 @@ fn overtaken_grant_still_updates_attributes() {
     assert_eq!(cache.mode(ino, 50), Some(LeaseMode::Shared), "no more than that");
 }
 
-/// The reply to a create arrives after another client has removed the entry again (simulator seed 208).
+/// The reply to a create arrives after another client has removed the entry again.
 #[test]
 fn change_is_not_cached_unless_leased_throughout() {
     let (mut cache, name) = (good(), Bytes::from_static(b"n"));
@@ -363,8 +363,7 @@ fn unanswered_or_rerouted_operation_is_uncertain() {
     assert_eq!(attempted(&[4, 5]), [true, true]);
 }
 
-/// This client creates an entry on the shard before the delegation reply arrives, so that reply shows the old directory
-/// (simulator seed 1506).
+/// This client creates an entry on the shard before the delegation reply arrives, so that reply shows the old directory.
 #[test]
 fn delegation_is_installed_only_at_the_cached_version() {
     let mut cache = good();
@@ -386,7 +385,7 @@ fn delegation_is_installed_only_at_the_cached_version() {
     assert!(!cache.may_take_over(ino, &answer(2), 50));
 }
 
-/// A lost batch must not reach its shard late, after its directory is delegated again (simulator seed 22).
+/// A lost batch must not reach its shard late, after its directory is delegated again.
 #[test]
 fn start_over_keeps_leases_but_rejects_new_grants() {
     let mut cache = good();
@@ -403,7 +402,7 @@ fn start_over_keeps_leases_but_rejects_new_grants() {
 }
 
 /// A rename between two links to one file leaves both. If the second link is created during the rename, the client must
-/// not cache the source as gone (simulator seed 9000000000197).
+/// not cache the source as gone.
 #[test]
 fn rename_result_needs_a_real_change_and_no_overlap() {
     let (a, b) = (Bytes::from("a"), Bytes::from("b"));

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use forebay_types::{Attr, InodeId};
+use forebay_types::{Attr, InodeId, is_planted};
 use forebay_wire::meta::Layout;
 use rustc_hash::FxHashMap;
 
@@ -54,6 +54,7 @@ impl PartitionMap {
 
     /// Caches a layout and returns the newest one known. Replies may arrive in any order.
     pub fn learn(&mut self, dir: InodeId, layout: Layout) -> Arc<Layout> {
+        let layout = if is_planted("early-moves") { Layout { until: None, ..layout } } else { layout };
         self.homes.extend(layout.parts.iter().skip(1).map(|part| (*part, dir)));
         let is_older = |old: &Arc<Layout>| match (&old.until, &layout.until) {
             (None, _) => true,

@@ -10,7 +10,7 @@
 //! [`ListPrefetcher::take`] for the entries. Call [`ListPrefetcher::ended`] after each prefetch, and [`ListPrefetcher::listed`] with
 //! all entries that shards return.
 
-use forebay_types::{Cred, FileKind, InodeId};
+use forebay_types::{Cred, FileKind, InodeId, is_planted};
 use forebay_wire::meta::DirEntry;
 
 use crate::recent_map::RecentMap;
@@ -114,7 +114,8 @@ impl ListPrefetcher {
             return ListingState::InFlight;
         }
         let kept = self.kept.forget(dir).flatten();
-        match kept.filter(|had| had.cred == *cred && Some(had.version) == version) {
+        let is_current = |had: &ListingHead| Some(had.version) == version || is_planted("old-listings");
+        match kept.filter(|had| had.cred == *cred && is_current(had)) {
             Some(had) => ListingState::Yes(had.entries),
             None => ListingState::No,
         }

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use forebay_net::call_lease;
-use forebay_types::{InodeId, LeaseMode, ShardId};
+use forebay_types::{InodeId, LeaseMode, ShardId, is_planted};
 use forebay_wire::lease::{CLOSED_FILES, LeaseReply, LeaseRequest, QUOTA_GRANTS, ReleasedLease, Revoke, asked_use};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -136,8 +136,14 @@ impl LeaseKeeper {
 
     /// Releases a lease, or downgrades it to `keep`, and flushes all of the inode's changes to its shard.
     async fn hand_over(&self, ino: InodeId, keep: Option<LeaseMode>, revocation: u64) {
+        if is_planted("kept-cache") {
+            return;
+        }
         self.shards.leases.leave(ino).await;
         let behind = self.shards.leases.release_lease(ino, keep, revocation);
+        if is_planted("early-hand-back") {
+            return;
+        }
         if self.shards.leases.delegations.has_file(ino) {
             self.settle_for_others(ino).await;
         }
@@ -146,7 +152,7 @@ impl LeaseKeeper {
             self.shards.end_delegations(ino.shard(), self.shards.leases.unprotected_since_ms(ino.shard()));
         }
         // Flush only after an exclusive lease: two nodes that write through must not wait for each other here.
-        if behind.is_none() {
+        if behind.is_none() || is_planted("late-write-back") {
             return;
         }
         if !self.shards.leases.lock().writes_back_ranges(ino) {

@@ -8,7 +8,9 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use bytes::Bytes;
 use forebay_env::Kv;
-use forebay_types::{Attr, Cred, Errno, FileKind, FsId, InodeId, LeaseMode, OpId, SessionId, Timestamp, limits};
+use forebay_types::{
+    Attr, Cred, Errno, FileKind, FsId, InodeId, LeaseMode, OpId, SessionId, Timestamp, is_planted, limits,
+};
 use forebay_wire::lease::{leased_inode, permissions_of, users_of};
 use forebay_wire::meta::{
     DirEntry, Grant, MetaAnswer, MetaError, MetaReply, MutateOp, Mutation, ReadOp, SnapshotRead, SortedEntry,
@@ -103,7 +105,8 @@ pub fn finish_read<K: Kv>(
             });
         }
         ReadOp::Snapshot(SnapshotRead::Flush { id }) if by.cred.uid == 0 => {
-            return Ok(table.flushed(by.fs, *id, now).then(|| MetaReply::Done.into()));
+            let is_flushed = is_planted("unflushed-snapshots") || table.flushed(by.fs, *id, now);
+            return Ok(is_flushed.then(|| MetaReply::Done.into()));
         }
         ReadOp::Snapshot(SnapshotRead::Unsent { inodes }) if by.cred.uid == 0 => {
             let sessions = forebay_wire::meta::SnapshotReply::Unsent(table.unsent(by.fs, inodes.as_deref(), now));
@@ -450,6 +453,9 @@ impl<K: Kv> GrantBuilder<'_, K> {
             }
             (MetaReply::Attr(attr), ReadOp::Open { ino, write: true, .. }) if attr.kind == FileKind::Regular => {
                 self.exclusive(*ino)?;
+                if is_planted("shared-exclusives") {
+                    self.push(*attr, LeaseMode::Exclusive, None);
+                }
             }
             (MetaReply::Delegated(delegated), ReadOp::Delegate { dir, .. }) => {
                 (delegated.now, delegated.era) = (wall, self.table.era());

@@ -129,7 +129,7 @@ fn eexist_waits_for_stale_directory_caches() {
 }
 
 /// A host that regains leadership no longer knows the old term's leases, so it must not answer a change that was
-/// waiting for one (simulator seed 13536946734088968045).
+/// waiting for one.
 #[test]
 fn held_reply_is_not_sent_in_a_later_term() {
     let told = HeldReply::Mutation(answer().1);

@@ -622,7 +622,7 @@ fn stale_registration_changes_nothing() {
 }
 
 /// A delayed registration must not end a new leader's wait for the session, or others could access inodes that it has
-/// leased since (simulator seed 31281).
+/// leased since.
 #[test]
 fn delayed_registration_does_not_end_the_wait_for_a_session() {
     let mut table = LeaseTable::new(1, [A, B], 0);
@@ -636,8 +636,7 @@ fn delayed_registration_does_not_end_the_wait_for_a_session() {
     assert_eq!((table.has(inode(1), A), table.has(inode(1), B)), (None, Some(LeaseMode::Exclusive)));
 }
 
-/// A client keeps working in a directory that it created. Without a lease on it, those operations would be refused
-/// (simulator seed 11096).
+/// A client keeps working in a directory that it created. Without a lease on it, those operations would be refused.
 #[test]
 fn creator_is_leased_then_revoked_when_the_table_is_full() {
     let (table, a, _) = two();

@@ -126,7 +126,7 @@ fn late_close_does_not_end_a_newer_open() {
     assert!(!opens.is_open(FS, FILE));
 }
 
-/// Otherwise a file that is no longer open would never be deleted (simulator seed 100203).
+/// Otherwise a file that is no longer open would never be deleted.
 #[test]
 fn late_open_does_not_undo_a_newer_close() {
     let mut opens = OpenTable::new();

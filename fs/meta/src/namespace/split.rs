@@ -32,7 +32,7 @@ use crate::record::{Dentry, Inode, decode};
 use crate::tx::Tx;
 use crate::txn::{self, Plan};
 
-/// The number of entries per window, including those that stay. Only tests and the simulator use other values.
+/// The number of entries per window, including those that stay. Only tests use other values.
 pub const SPLIT_WINDOW: usize = 2048;
 /// Cookies reserved for entries created while the directory is being split.
 const COOKIES_KEPT: u64 = 1 << 36;

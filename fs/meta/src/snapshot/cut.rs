@@ -1,4 +1,4 @@
-//! The order of the steps that take a snapshot. The server and the simulator both run it.
+//! The order of the steps that take a snapshot.
 
 use forebay_types::{Cred, FsId, ShardId};
 use forebay_wire::meta::{MetaCall, MetaError, MetaReply, MutateOp, Pause, ReadOp, SnapshotOp, SnapshotRead};

@@ -16,6 +16,7 @@ mod moves;
 mod namespace;
 mod permissions;
 mod quota;
+mod races;
 mod ragged;
 mod remote_dirs;
 mod replay;

@@ -21,7 +21,7 @@ fn retried_mutation_returns_original_reply() {
 }
 
 /// The reply to a log batch can be lost after the batch has removed inodes, on which the session then holds no leases.
-/// The retry must still get its reply (simulator seed 100188).
+/// The retry must still get its reply.
 #[test]
 fn applied_log_batch_is_answered_without_leases() {
     let mut world = World::new(1, 1);

@@ -13,7 +13,7 @@ use forebay_cluster::Caller;
 use forebay_cluster::recovery::PARTIAL_RESTORE_XATTR;
 use forebay_meta::{CutDriver, CutProgress, HOST_SESSION, Input, host_mutation};
 use forebay_tier::evict::policy::{REPORT_XATTR, XATTR};
-use forebay_types::{Cred, Epoch, Errno, FsId, InodeId, ShardId};
+use forebay_types::{Cred, Epoch, Errno, FsId, InodeId, ShardId, is_planted};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::meta::{
     MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, Pause, ReadOp, SnapshotOp, SnapshotRead, SnapshotReply,
@@ -228,10 +228,19 @@ async fn copies_on(member: &Member, shard: ShardId, fs: FsId) -> (Vec<(FsId, FsI
 }
 
 async fn cut(member: &Member, fs: FsId, id: FsId) -> SnapshotNote {
+    if is_planted("staggered-cuts") {
+        cut_shards(member, fs, id, vec![SHARD]).await;
+        // Transactions run between the two cuts.
+        sleep(Duration::from_secs(1)).await;
+    }
+    cut_shards(member, fs, id, shards(member)).await
+}
+
+async fn cut_shards(member: &Member, fs: FsId, id: FsId, shards: Vec<ShardId>) -> SnapshotNote {
     let mut driver = CutDriver::new(fs, id, member.clock.millis());
     loop {
         let mut calls = Vec::new();
-        for shard in shards(member) {
+        for &shard in &shards {
             calls.push(ask(member, shard, driver.call()));
         }
         let replies = join_all(calls).await;

@@ -12,7 +12,7 @@ use forebay_meta::{
     Claim, EarlyRead, HOST_SESSION, HeldReply, Input, MutationContext, PendingFlushes, Requester, ShardError,
     can_propose, finish_read,
 };
-use forebay_types::{Cred, Errno, FsId, InodeId, SessionId};
+use forebay_types::{Cred, Errno, FsId, InodeId, SessionId, is_planted};
 use forebay_wire::meta::{
     LeaseReclaim, LocksHeld, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, Mutation, OpenInode,
     PeerAction, PeerStep, ReadOp,
@@ -50,6 +50,7 @@ impl Metadata {
                             let has = leases.then_some((&exclusive[..], &locks));
                             self.introduce(&served, fs, (session, number), &inodes, has).await.into()
                         }
+                        ReadOp::CloseAll { .. } if is_planted("lost-closes") => MetaReply::Done.into(),
                         ReadOp::Fsck(question) => self.fsck(&served, &reader, question).await.into(),
                         op => self.read(&served, &reader, &op).await,
                     }
@@ -160,7 +161,12 @@ impl Metadata {
                 Err(wakeup) => wakeup.wait(&self.clock).await,
             }
         };
-        self.reap(served.id, reaps);
+        if !is_planted("kept-orphans") {
+            self.reap(served.id, reaps);
+        }
+        if is_planted("unconfirmed-reads") {
+            return answer;
+        }
         match served.lead.confirm(permit, self.clock.nanos()).await {
             Ok(()) => answer,
             Err(leader) => self.not_served(served.id, leader).into(),
@@ -206,6 +212,11 @@ impl Metadata {
             if let (ReadOp::OwnerUsage { owners }, MetaReply::OwnerUsage(usage)) = (op, &mut answer.reply) {
                 served.wants.add_to(by.fs, owners, usage, now);
             }
+            if let ReadOp::Open { ino, .. } = *op
+                && is_planted("forgotten-opens")
+            {
+                shard.read(by.fs, by.session, by.cred, &ReadOp::Close { ino, turn: u64::MAX }, &mut opens);
+            }
             let ends = matches!(op, ReadOp::Close { .. } | ReadOp::CloseAll { .. } | ReadOp::OpenNext { .. });
             Some((answer, if ends { shard.reaps(&mut opens) } else { Ok(Vec::new()) }))
         })
@@ -218,6 +229,9 @@ impl Metadata {
         mut mutation: Box<Mutation>,
         delay: Option<SearchDelay>,
     ) -> MetaAnswer {
+        if is_planted("fresh-numbers") {
+            mutation.id.sequence += self.clock.nanos();
+        }
         let (fs, id) = (mutation.fs, mutation.id);
         self.note_session(id.session);
         let named: Vec<InodeId> = written(&mutation.op).into_iter().filter(|ino| ino.shard() == served.id).collect();
@@ -239,7 +253,7 @@ impl Metadata {
         };
         let refusal = served.leases.with(|leader_state| {
             let (shard, table) = (read_lock(&served.shard), &leader_state.leader_leases.table);
-            match can_propose(&shard, table, &mutation)? {
+            match can_propose(&shard, table, &mutation)? || is_planted("logs-without-leases") {
                 true => table.refusal(&shard, &mutation, (self.clock.nanos(), self.clock.wall())),
                 false => Ok(Some(Errno::Stale)),
             }
@@ -306,6 +320,7 @@ impl Metadata {
             let now = self.clock.nanos();
             let answered = served.leases.with_or_wait(now, |leader_state| {
                 let may = leader_state.leader_leases.can_reply(told, term, now);
+                let may = may.map(|may| may || is_planted("answers-without-barrier"));
                 may.map(|may| answer.take_if(|_| may).map(|answer| answer(leader_state))).transpose()
             });
             match answered {

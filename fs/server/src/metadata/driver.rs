@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use forebay_consensus::{MIN_TICK_NS, Outcome, next_change};
 use forebay_env::{Batch, Durability, Kv};
 use forebay_meta::{Effect, Input, RaftSnapshotReceiver, ReceiptKey, SPLIT_WINDOW, ShardConfig};
-use forebay_types::{HostId, ShardId};
+use forebay_types::{HostId, ShardId, is_planted};
 use forebay_wire::cluster::UnwantedReplica;
 use forebay_wire::map::HostState;
 use forebay_wire::meta::{MetaError, MetaReply};
@@ -362,7 +362,8 @@ impl Driver {
             } else if slow(self.me) {
                 wanted.iter().find(quick)
             } else {
-                wanted.first().filter(|_| settled).filter(quick)
+                // A host that has restarted lacks the changes that a replay is checked against.
+                wanted.first().filter(|_| settled).filter(quick).filter(|_| !replica.awaits_replay())
             };
             if let Some(&host) = better {
                 tracing::info!(shard = %id, to = %host, "handing over");
@@ -431,7 +432,9 @@ impl Driver {
         }
         if todo.took_over {
             let steps = read_lock(&replica.served.shard).outbox(usize::MAX).map_err(|error| error.to_string())?;
-            steps.into_iter().for_each(|round| self.outbox.send(&replica.served, round));
+            if !is_planted("forgotten-outbox") {
+                steps.into_iter().for_each(|round| self.outbox.send(&replica.served, round));
+            }
             (self.took_over)(id);
         }
         for effect in todo.effects {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use forebay_meta::{Input, LockCaller, LockOutcome, LocksExpired, LostLockMark, SessionLocks, WaitId};
-use forebay_types::{FileLock, FsId, InodeId, SessionId};
+use forebay_types::{FileLock, FsId, InodeId, SessionId, is_planted};
 use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::meta::{MetaError, MetaReply};
 use tokio::sync::oneshot;
@@ -28,6 +28,7 @@ impl ShardLocks {
     /// Creates the state for a new leadership term. `sessions` may hold locks from earlier leaders, and the `displaced`
     /// sessions may have lost theirs.
     pub fn new(sessions: Vec<SessionId>, displaced: Vec<(SessionId, LostLockMark)>) -> Self {
+        let displaced = if is_planted("forgotten-displacements") { Vec::new() } else { displaced };
         Self { book: SessionLocks::new(sessions, displaced), ..Self::default() }
     }
 
@@ -132,6 +133,7 @@ impl Metadata {
                 let term = leader_state.leader_leases.table.term();
                 if let Err(error) =
                     leader_state.leader_leases.table.admit(served.id, session, number, self.clock.nanos())
+                    && !(is_planted("early-locks") && error == MetaError::Busy)
                 {
                     return (LockOutcome::only(LockReply::Error(error)), None, term);
                 }

@@ -5,7 +5,7 @@
 //! which revalidates on every access and is served from here.
 
 use bytes::Bytes;
-use forebay_types::{Attr, InodeId, ShardId, limits};
+use forebay_types::{Attr, InodeId, ShardId, is_planted, limits};
 use forebay_wire::meta::Grant;
 use rustc_hash::FxHashMap;
 
@@ -26,6 +26,7 @@ pub(super) struct TtlEntry {
 
 /// The part of a TTL that the client uses. As with leases, the margin allows for clock drift.
 fn valid_for(for_us: u32) -> Nanos {
+    let for_us = if is_planted("endless-ttls") { u32::MAX } else { for_us };
     u64::from(for_us) * 1000 / 10 * 9
 }
 

@@ -141,3 +141,24 @@ fn locked_entry_may_dangle_during_exchange() {
     }
     assert!(nowhere > 0, "the answer never came late");
 }
+
+/// Partitions appear and entries move between the check's requests. With two shards, some move within their shard.
+#[test]
+fn a_split_during_the_check_is_no_finding() {
+    for seed in 0..24 {
+        let mut world = World::splitting(2, seed, 16);
+        let dir = world.mkdir(&ROOT, InodeId::ROOT, "d", 0o755);
+        for n in 0..18 {
+            world.make_file(&ROOT, dir, &format!("f{n}")).unwrap();
+        }
+        let mut go_on = |world: &mut World| {
+            for _ in 0..world.rng.roll(2 + seed) {
+                world.happen();
+                world.check();
+            }
+        };
+        assert_eq!(world.fsck_while(false, &mut go_on).findings, [], "seed {seed}");
+        world.settle();
+        assert!(world.learn(dir));
+    }
+}
