@@ -88,7 +88,7 @@ struct Shared {
     access: crate::cluster::policy::AccessCache,
     seeds: Vec<String>,
     map: RwLock<Option<Arc<ClusterMap>>>,
-    peers: Mutex<HashMap<String, Peer>>,
+    peers: RwLock<HashMap<String, Peer>>,
     redirects: Redirects,
     outages: outage::Outages,
     leaders: Mutex<HashMap<ShardId, HostId>>,
@@ -172,7 +172,7 @@ impl Cluster {
     #[must_use]
     pub fn new(seeds: Vec<String>, key: ClusterKey, role: Role, name: &str, options: ClientOptions) -> Self {
         let connector = Connector::new(key.clone(), role, name);
-        let (map, peers, leaders) = (RwLock::new(None), Mutex::default(), Mutex::default());
+        let (map, peers, leaders) = (RwLock::new(None), RwLock::default(), Mutex::default());
         let shared = Shared {
             connector,
             key,
@@ -279,7 +279,10 @@ impl Cluster {
         let holder = || Some(self.known_map()?.hosts.iter().find(|host| host.address == address)?.id);
         let redirected = self.shared.redirects.get(address, holder);
         let address = redirected.as_deref().unwrap_or(address);
-        let mut peers = self.shared.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(peer) = self.shared.peers.read().unwrap_or_else(PoisonError::into_inner).get(address) {
+            return peer.clone();
+        }
+        let mut peers = self.shared.peers.write().unwrap_or_else(PoisonError::into_inner);
         let lanes = 1 + self.shared.chunk_connections.load(Ordering::Relaxed);
         peers.entry(address.to_string()).or_insert_with(|| self.shared.connector.peer(address, lanes)).clone()
     }

@@ -9,6 +9,7 @@ mod hedge;
 mod in_place;
 pub(crate) mod pool;
 mod put;
+mod queue;
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,7 +21,7 @@ use forebay_net::{Peer, call_chunk};
 use forebay_types::{DriveId, Geometry, StripeId, StripeRef};
 use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, GetChunk};
 use forebay_wire::cluster::ClusterError;
-use forebay_wire::map::{ClusterMap, PlacementGroup};
+use forebay_wire::map::{ClusterMap, DriveClass, PlacementGroup};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -56,6 +57,8 @@ pub(crate) struct Stripes {
     export: Option<watch::Receiver<ExportStatus>>,
     /// Present if reads of several stripes share their requests.
     batches: Option<Arc<batch::Batches>>,
+    /// Absent for read-ahead, whose hedge delays are longer.
+    queues: Option<Arc<queue::GetQueues>>,
 }
 
 /// Why bytes of a stripe could not be read.
@@ -95,6 +98,7 @@ impl Stripes {
         let read_ahead_hedge_policy =
             Arc::new([READ_AHEAD_PATIENCE_NANOS; 2].map(HedgePolicy::with_patience).map(Mutex::new));
         Self {
+            queues: Some(Arc::new(queue::GetQueues::new(cluster.clone()))),
             cluster,
             codec,
             hedge_policy,
@@ -120,7 +124,7 @@ impl Stripes {
 
     /// For reads that no caller waits for yet.
     pub fn reading_ahead(&self) -> Self {
-        Self { hedge_policy: self.read_ahead_hedge_policy.clone(), ..self.clone() }
+        Self { hedge_policy: self.read_ahead_hedge_policy.clone(), queues: None, ..self.clone() }
     }
 
     /// Lets writes use the spare space that is reserved for rebuilds.
@@ -190,8 +194,13 @@ impl Stripes {
         let holder = group.holders(piece.index).find(|drive| map.drive_is_up(*drive));
         let blocks = match holder {
             Some(drive) => {
-                let sent = self.get_slot(map, group, stripe, piece.index, piece.blocks.clone());
-                self.read_hedged((group.class(), drive, piece.blocks.len() as u32), sent, otherwise).await?
+                let (index, first_block, blocks) = (piece.index, piece.blocks.start, piece.blocks.len() as u32);
+                // A batch waits for its slowest read, and the new drive of a moving slot often lacks the chunk.
+                let may_queue = group.class() == DriveClass::Hot && group.moving(index).is_none();
+                let host = map.drive(drive).filter(|_| may_queue).map(|entry| entry.host);
+                let get = GetChunk { drive, stripe, index, first_block, blocks };
+                let sent = self.get_slot(map, group, stripe, index, piece.blocks.clone());
+                self.read_hedged((group.class(), get, host), sent, otherwise).await?
             }
             None => otherwise(String::from("its drive is down").into()).await?,
         };

@@ -268,6 +268,8 @@ impl Inner {
             (Ok(_), Some(member)) if member.is_lost(peer) => invalid(Member::lost_refusal(peer)),
             (Ok(request), Some(member)) => {
                 let (started, received) = (Instant::now(), payload.len());
+                // Each range of a batch is a read, in the statistics and in the load.
+                let operations = request.gets().len().max(1);
                 let load = (peer.role == Role::Client).then(|| member.load_of(&request));
                 let (reply, payload) = match member.authorize(peer, Request::Chunk(&request)).await {
                     Ok(()) => member.drives.handle(request, payload, peer).await,
@@ -276,8 +278,9 @@ impl Inner {
                 let served = |operation, bytes| {
                     let latency = started.elapsed();
                     self.counters.served(operation, bytes, latency);
+                    (1..operations).for_each(|_| self.counters.served(operation, 0, latency));
                     if let Some(load) = load {
-                        load.add(latency);
+                        load.add(latency * operations as u32);
                     }
                 };
                 match &reply {

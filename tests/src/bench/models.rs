@@ -31,7 +31,7 @@ fn run(ours: &Ours, workload: &str, preload: bool) -> Result<Figures, LabError> 
     command.args(["-c", SCRIPT, workload]).arg(ours.outside(0)?).current_dir(folder).stderr(Stdio::inherit());
     command.env("LD_LIBRARY_PATH", libraries).envs(preload.then_some(("LD_PRELOAD", LIBRARY)));
     let count = || {
-        let [fetched, gets] = ours.at.host_counts(["chunk_read_bytes", "chunk_reads"])?;
+        let [fetched, gets] = ours.at.host_counts(["chunk_read_bytes", "client_requests_chunk"])?;
         Ok([fetched, gets, ours.at.path_bytes(0)?[0]])
     };
     let before = Usage::of(ours)?;

@@ -21,7 +21,7 @@ use super::{ChunkFailure, Stripes};
 use crate::Cluster;
 
 /// The verified blocks of each range that the drive has returned, or the reason why its host has not replied.
-type Reply = Result<Arc<[Option<Bytes>]>, String>;
+pub(super) type Reply = Result<Arc<[Option<Bytes>]>, String>;
 
 /// For each planned range, the reply to its batch and its index in that.
 pub(super) struct Batches(HashMap<GetChunk, (Shared<BoxFuture<'static, Reply>>, usize)>);
@@ -33,7 +33,8 @@ impl Stripes {
         let Some(map) = self.cluster.known_map().filter(|_| self.cluster.level() >= Level::FIVE) else { return self };
         let mut planned = HashMap::new();
         for gets in plan(&map, ranges).into_iter().filter(|gets| gets.len() > 1) {
-            let reply = send(self.cluster.clone(), map.clone(), gets.clone()).boxed().shared();
+            let (cluster, map, sent) = (self.cluster.clone(), map.clone(), gets.clone());
+            let reply = async move { send(&cluster, &map, sent).await }.boxed().shared();
             planned.extend(gets.into_iter().enumerate().map(|(index, get)| (get, (reply.clone(), index))));
         }
         Self { batches: Some(Arc::new(Batches(planned))), ..self }
@@ -71,8 +72,9 @@ fn plan(map: &ClusterMap, ranges: impl Iterator<Item = (StripeRef, u32)>) -> Vec
     batches
 }
 
-async fn send(cluster: Cluster, map: Arc<ClusterMap>, gets: Vec<GetChunk>) -> Reply {
-    let Some(peer) = map.drive(gets[0].drive).and_then(|drive| cluster.host(&map, drive.host)) else {
+/// Requests ranges from the drives of one host.
+pub(super) async fn send(cluster: &Cluster, map: &ClusterMap, gets: Vec<GetChunk>) -> Reply {
+    let Some(peer) = map.drive(gets[0].drive).and_then(|drive| cluster.host(map, drive.host)) else {
         return Ok(Arc::default());
     };
     let request = ChunkRequest::GetBatch(gets);

@@ -1,12 +1,14 @@
 //! Hedged reads: races a slow drive against reconstruction from the other chunks.
 
 use std::mem::DropGuard;
+use std::pin::pin;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_cache::{HedgeDelay, HedgePolicy};
-use forebay_types::DriveId;
+use forebay_types::HostId;
+use forebay_wire::chunk::GetChunk;
 use forebay_wire::map::DriveClass;
 use tokio::time::Instant;
 
@@ -18,13 +20,15 @@ impl Stripes {
     }
 
     /// Awaits the read `sent`. If it fails or is much slower than other drives, reconstructs the data with `otherwise`,
-    /// and returns whichever succeeds first.
+    /// and returns whichever succeeds first. With a `host`, the read may be [queued](super::queue) for it, and `sent`
+    /// then runs only if its batch does not yield the blocks.
     pub(super) async fn read_hedged<R: Future<Output = Result<Bytes, ReadError>>>(
         &self,
-        (class, drive, blocks): (DriveClass, DriveId, u32),
+        (class, get, host): (DriveClass, GetChunk, Option<HostId>),
         sent: impl Future<Output = Result<Bytes, ChunkFailure>>,
         otherwise: impl Fn(ChunkFailure) -> R,
     ) -> Result<Bytes, ReadError> {
+        let (drive, blocks) = (get.drive, get.blocks);
         let hedge_delay = self.hedge_policy(class).begin(drive, blocks);
         if hedge_delay == HedgeDelay::Avoid
             && let Ok(rebuilt) = otherwise(String::from("its drive has been slow").into()).await
@@ -36,10 +40,39 @@ impl Stripes {
             let nanos = since.elapsed().as_nanos() as u64;
             self.hedge_policy(class).took(drive, blocks, nanos);
         });
-        tokio::pin!(sent);
-        let waited = match hedge_delay {
-            HedgeDelay::For(nanos) => tokio::time::timeout(Duration::from_nanos(nanos), &mut sent).await.ok(),
-            HedgeDelay::Unknown | HedgeDelay::Avoid => Some(sent.as_mut().await),
+        let delay = match hedge_delay {
+            HedgeDelay::For(nanos) => Some(Duration::from_nanos(nanos)),
+            HedgeDelay::Unknown | HedgeDelay::Avoid => None,
+        };
+        let (_counted, queued) = match (&self.queues, host, delay) {
+            (Some(queues), Some(host), Some(delay)) => queues.offer(host, get, delay),
+            _ => (None, None),
+        };
+        let (batched, late) = queued.unzip();
+        let alone = pin!(sent);
+        let mut sent = pin!(async move {
+            if let Some(batched) = batched
+                && let Ok(found) = batched.await
+            {
+                return found.map_err(ChunkFailure::from);
+            }
+            alone.await
+        });
+        let is_late = async move {
+            if let Some(late) = late
+                && late.await.is_ok()
+            {
+                return;
+            }
+            match delay {
+                Some(delay) => tokio::time::sleep(delay).await,
+                None => std::future::pending().await,
+            }
+        };
+        let waited = tokio::select! {
+            biased;
+            found = &mut sent => Some(found),
+            () = is_late => None,
         };
         let failure = match waited {
             Some(Ok(blocks)) => return Ok(blocks),

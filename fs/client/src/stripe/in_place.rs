@@ -53,9 +53,9 @@ impl Stripes {
             Some((group, drive, peer)) => {
                 let (first_block, blocks) = (piece.blocks.start, piece.blocks.len() as u32);
                 let wants = &ChunkRange { stripe, geometry: layout.geometry, blocks: piece.blocks.clone() };
+                let get = GetChunk { drive, stripe, index, first_block, blocks };
                 let sent = async {
-                    let get = GetChunk { drive, stripe, index, first_block, blocks };
-                    match get_chunk_in_place(&peer, get, to.clone(), self.cluster.call_timeout()).await {
+                    match get_chunk_in_place(&peer, get.clone(), to.clone(), self.cluster.call_timeout()).await {
                         Ok(Some(crcs)) if crc::shared_block_crcs(to.memory.words(to.at, len)) == crcs => {
                             self.cluster.count_answer();
                             Ok(Bytes::new())
@@ -65,7 +65,7 @@ impl Stripes {
                     }
                 };
                 // This drops `sent` before it returns, so a slow drive cannot overwrite what has been rebuilt.
-                self.read_hedged((group.class(), drive, blocks), sent, |failure| {
+                self.read_hedged((group.class(), get.clone(), None), sent, |failure| {
                     self.rebuild(map, group, wants, index, failure)
                 })
                 .await?

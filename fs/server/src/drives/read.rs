@@ -9,6 +9,7 @@ use forebay_drive::ChunkKey;
 use forebay_storage::drive::Drive;
 use forebay_types::{DriveId, limits};
 use forebay_wire::chunk::{ChunkError, ChunkReply, GETS_PER_BATCH, GetChunk};
+use futures::future::join_all;
 
 use super::cache::{Blocks, Lookup, RecordRange};
 use super::{Drives, chunk_error};
@@ -44,24 +45,42 @@ impl Drives {
             let reason = format!("a batch of {count} ranges with {bytes} bytes");
             return (ChunkReply::Error(ChunkError::Invalid { reason }), Bytes::new());
         }
-        if let Some((crcs, payload)) = self.read_together(&gets, client).await {
-            return (ChunkReply::GotBatch(crcs.into_iter().map(Ok).collect()), payload);
+        let of_drives: Vec<&[GetChunk]> = gets.chunk_by(|a, b| a.drive == b.drive).collect();
+        let (mut results, mut buffers) = (Vec::with_capacity(count), Vec::new());
+        for (crcs, blocks) in join_all(of_drives.into_iter().map(|gets| self.read_ranges(gets, client))).await {
+            results.extend(crcs);
+            buffers.extend(blocks);
         }
-        let reads = futures::future::join_all(gets.into_iter().map(|get| self.get(get, false, client))).await;
-        let bytes: usize = reads.iter().flatten().map(|(_, blocks)| blocks.len()).sum();
+        if buffers.len() == 1 {
+            return (ChunkReply::GotBatch(results), buffers.remove(0));
+        }
+        let bytes: usize = buffers.iter().map(Bytes::len).sum();
         let mut payload = BufferPool::global().take(bytes);
-        reads.iter().flatten().for_each(|(_, blocks)| payload.extend_from_slice(blocks));
+        buffers.iter().for_each(|blocks| payload.extend_from_slice(blocks));
         BufferPool::global().count_copy(bytes);
-        let results = reads.into_iter().map(|read| read.map(|(crcs, _)| crcs));
-        (ChunkReply::GotBatch(results.collect()), payload.freeze())
+        (ChunkReply::GotBatch(results), payload.freeze())
     }
 
-    /// Reads a batch into one buffer, if all its ranges are on one drive, and none is cached or fails.
+    /// Reads ranges of one drive. Returns the checksums or the error of each, and the blocks of those that were read.
+    async fn read_ranges(
+        &self,
+        gets: &[GetChunk],
+        client: Option<&str>,
+    ) -> (Vec<Result<Vec<u32>, ChunkError>>, Vec<Bytes>) {
+        if let Some((crcs, payload)) = self.read_together(gets, client).await {
+            return (crcs.into_iter().map(Ok).collect(), vec![payload]);
+        }
+        let reads = join_all(gets.iter().map(|get| self.get(get.clone(), false, client))).await;
+        let buffers = reads.iter().flatten().map(|(_, blocks)| blocks.clone()).collect();
+        (reads.into_iter().map(|read| read.map(|(crcs, _)| crcs)).collect(), buffers)
+    }
+
+    /// Reads ranges of one drive into one buffer, if none is cached or fails.
     async fn read_together(&self, gets: &[GetChunk], client: Option<&str>) -> Option<(Vec<Vec<u32>>, Bytes)> {
         let (drive, mut ranges) = (gets.first()?.drive, Vec::with_capacity(gets.len()));
         for get in gets {
             let range = self.range_of(get).ok()?;
-            if get.drive != drive || client.is_some_and(|client| self.readers.note(get, client)) {
+            if client.is_some_and(|client| self.readers.note(get, client)) {
                 return None;
             }
             ranges.push(range);
@@ -71,7 +90,7 @@ impl Drives {
 
     async fn read_inline(&self, working: &Drive, ranges: &[(ChunkKey, Range<u32>)]) -> Option<(Vec<Vec<u32>>, Bytes)> {
         let read = working.fetch_inline(self.rings.as_ref()?, ranges).await?;
-        self.inline_reads.fetch_add(1, Ordering::Relaxed);
+        self.inline_reads.fetch_add(ranges.len() as u64, Ordering::Relaxed);
         Some(read)
     }
 

@@ -61,15 +61,28 @@ impl DriveView {
     }
 
     /// Never waits, because the drive's thread may hold the lock for a long step.
-    fn locate(&self, key: ChunkKey) -> Option<ChunkPlace> {
-        self.core.try_read().ok()?.locate(key)
+    fn try_core(&self) -> Option<RwLockReadGuard<'_, DriveCore>> {
+        self.core.try_read().ok()
+    }
+
+    fn find_checksums(&self, ranges: &mut [Located]) {
+        let cache = self.checksums();
+        // A read from the first block gets the header in the same operation.
+        for range in ranges.iter_mut().filter(|range| range.wanted.blocks.start > 0) {
+            range.crcs = cache.find(range.place.sequence, &range.wanted.blocks);
+        }
+    }
+
+    /// Whether all chunks are still where they were found.
+    fn are_in_place(&self, ranges: &[Located]) -> bool {
+        self.try_core().is_some_and(|core| ranges.iter().all(|range| core.locate(range.key) == Some(range.place)))
     }
 }
 
 impl Drive {
     /// Finds the record of a chunk, unless it is missing or known to be corrupt, or the drive is closed.
     pub async fn locate(&self, key: ChunkKey) -> Option<ChunkPlace> {
-        let found = self.shared.view.upgrade()?.locate(key);
+        let found = self.shared.view.upgrade()?.try_core().and_then(|core| core.locate(key));
         if found.is_some() {
             return found;
         }
@@ -84,13 +97,15 @@ impl Drive {
         ranges: &[(ChunkKey, Range<u32>)],
     ) -> Option<(Vec<Vec<u32>>, Bytes)> {
         let (view, mut found) = (self.shared.view.upgrade()?, Vec::with_capacity(ranges.len()));
-        for (key, blocks) in ranges {
-            let wanted = BlockSelection { blocks: blocks.clone(), checked: false };
-            let place = view.locate(*key).filter(|place| wanted.are_in(place.info.chunk_bytes))?;
-            // A read from the first block gets the header in the same operation.
-            let crcs = if blocks.start == 0 { None } else { view.checksums().find(place.sequence, blocks) };
-            found.push(Located { key: *key, wanted, place, crcs });
+        {
+            let core = view.try_core()?;
+            for (key, blocks) in ranges {
+                let wanted = BlockSelection { blocks: blocks.clone(), checked: false };
+                let place = core.locate(*key).filter(|place| wanted.are_in(place.info.chunk_bytes))?;
+                found.push(Located { key: *key, wanted, place, crcs: None });
+            }
         }
+        view.find_checksums(&mut found);
         // The buffer has the headers first, so that the blocks of all ranges are consecutive.
         let header_bytes = found.iter().filter(|range| range.crcs.is_none()).count() * BLOCK;
         let (mut reads, mut headers_end, mut len) = (Vec::new(), 0, header_bytes);
@@ -107,9 +122,11 @@ impl Drive {
         let buffer = tokio::time::timeout(PATIENCE, rings.read(held, &reads, len)).await.ok()??;
         view.reads.fetch_add(reads.len() as u64, Relaxed);
         view.read_us.fetch_add(reads.len() as u64 * since.elapsed().as_micros() as u64, Relaxed);
+        if !view.are_in_place(&found) {
+            return None;
+        }
         let mut headers = buffer[..header_bytes].chunks(BLOCK);
         let checksums = found.into_iter().map(|Located { key, wanted, place, crcs }| {
-            view.locate(key).filter(|now| *now == place)?;
             crcs.or_else(|| {
                 let (crcs, table) = wanted.verify_with_table(key, place.sequence, headers.next()?, &[]).ok()?;
                 if wanted.blocks.start > 0 {

@@ -1,4 +1,4 @@
-//! How many device reads and commits the hosts' work takes.
+//! How many requests, device reads and commits the hosts' work takes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,10 +11,14 @@ use forebay_testbed::files::pattern;
 use forebay_testbed::{Plan, TIMEOUT, Testbed};
 use forebay_types::{Cred, DriveId, Errno, InodeId};
 use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, GetChunk};
+use forebay_wire::frame::Service;
 use forebay_wire::meta::NewNode;
+use forebay_wire::stats;
 use forebay_wire::tier::TaskSpec;
 use futures::future::join_all;
 use tokio::time::sleep;
+
+use crate::requests::costs;
 
 const ROOT: Cred = Cred::ROOT;
 
@@ -72,6 +76,28 @@ fn a_cached_chunk_hides_neither_its_drive_nor_its_deletion() {
         }
         ask(&world, "a", 0, &ChunkRequest::Delete { drive, chunks: vec![(stripe, index)] }).await;
         assert!(matches!(ask(&world, "c", 0, &get).await, ChunkReply::Error(ChunkError::NotFound { .. })));
+    });
+}
+
+#[test]
+fn small_reads_at_depth_32_take_a_request_for_every_four() {
+    crate::simulate(async || {
+        const BLOCKS: usize = 2048;
+        let (world, content) = (Testbed::start(Plan { drives: 2, ..Plan::THREE }).await, pattern(BLOCKS * 4096, 1));
+        let (writer, reader) = (world.mount("writer").await, world.mount("reader").await);
+        let ino = make(&writer, writer.root(), "file", content.clone()).await;
+        let read = async |n: usize| {
+            let at = n * 773 % BLOCKS * 4096;
+            assert!(reader.read(ino, at as u64, 4096).await.unwrap() == content[at..at + 4096]);
+        };
+        let rounds = async |rounds: std::ops::Range<usize>| {
+            for round in rounds {
+                join_all((round * 32..(round + 1) * 32).map(read)).await;
+            }
+        };
+        // The first reads fetch the extents and measure the drives.
+        rounds(0..16).await;
+        costs(&world, (stats::requests(Service::Chunk)[0], 0.25, 32 * 32), rounds(16..48)).await;
     });
 }
 

@@ -451,10 +451,44 @@ fn a_stream_is_read_with_1100_gets_per_gib() {
             assert!(fs.read(ino, range.offset, range.len as u32).await.unwrap() == expected);
             // One read does not make a stream.
             if n == 0 {
-                before = counted(&world, stats::CHUNK_READS).await;
+                before = counted(&world, stats::requests(Service::Chunk)[0]).await;
             }
         }
-        let per_gib = (counted(&world, stats::CHUNK_READS).await - before) * 1024 / 28;
+        let per_gib = (counted(&world, stats::requests(Service::Chunk)[0]).await - before) * 1024 / 28;
         assert!(per_gib <= 1100, "{per_gib} gets per GiB");
+    });
+}
+
+/// Makes the calls of `tar x` in a new directory below `top`, and returns the RPCs.
+async fn unpack(world: &Testbed, cred: &Cred, top: InodeId) -> u64 {
+    let fs = world.mount_delegating(if cred.uid == 0 { "root" } else { "user" }).await;
+    let before = counted(world, RPCS).await;
+    let home = fs.mkdir(cred, top, b"home", 0o775).await.unwrap().ino;
+    for n in 0..100 {
+        let dir = fs.mkdir(cred, home, format!("{n}").as_bytes(), 0o775).await.unwrap().ino;
+        let file = fs.create_open(cred, dir, b"file", 0o666.into(), true).await.unwrap().attr.ino;
+        fs.release(file).await.unwrap();
+        for ino in [file, dir] {
+            fs.set(cred, ino, SetAttr { mode: Some(0o777), ..SetAttr::default() }).await.unwrap();
+        }
+    }
+    fs.sync_all().await.unwrap();
+    let rpcs = counted(world, RPCS).await - before;
+    fs.unmount().await.unwrap();
+    rpcs
+}
+
+#[test]
+fn the_check_of_workspace_shares_costs_a_user_nothing_in_their_own_tree() {
+    crate::simulate(async || {
+        let world = Testbed::start(Plan { shards: 1, ..Plan::THREE }).await;
+        let fs = world.mount("admin").await;
+        let tops = [directory(&fs, b"a").await, directory(&fs, b"b").await];
+        fs.unmount().await.unwrap();
+        let as_root = unpack(&world, &ROOT, tops[0]).await;
+        let as_user = unpack(&world, &Cred::of_user(7, 7, []), tops[1]).await;
+        println!("{as_root} RPCs as root, {as_user} as a user");
+        // Only `top` is another user's. The rest of the margin is for the log's batches.
+        assert!(as_user <= as_root + 5, "{as_root} RPCs as root, {as_user} as a user");
     });
 }

@@ -1,7 +1,9 @@
 //! The thread that serves a channel.
 //!
-//! It runs a read until that would wait, and leaves the rest to the runtime. It runs writes to their end, one after the
-//! other, so that a file grows without holes and a full write buffer holds the application back.
+//! It runs a read until that would wait, and leaves the rest to the runtime. The small reads that are already submitted
+//! behind such a read are a *burst*: one task runs them all, so that the client sends them in batches. It runs writes
+//! to their end, one after the other, so that a file grows without holes and a full write buffer holds the application
+//! back.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -13,7 +15,9 @@ use forebay_channel::entry::{CHAINED, MORE, Operation, Outcome, Request};
 use forebay_channel::sys::Deadline;
 use forebay_fuse::abi::NodeId;
 use forebay_types::InodeId;
+use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use nix::libc::{EINVAL, EIO, ENOTCONN};
 
 use super::pieces::{CHANNEL_BYTES, PIECE_BYTES, Permit};
@@ -28,10 +32,12 @@ const CHECK_INTERVAL_MS: u32 = 1000;
 const IDLE_CHECKS: u32 = 60;
 /// A read counts as at least this large, and from this size on it takes longer than a wake-up.
 const SMALL_READ_BYTES: u32 = CHANNEL_BYTES / RING_ENTRIES;
+/// The most reads in a burst, so that a deep queue still uses several workers.
+const BURST_READS: usize = 64;
 
 /// Starts the thread. A `persistent` channel is not closed for being idle.
 pub(super) fn start(channel: Channel, persistent: bool) -> std::io::Result<()> {
-    let server = Server { channel: Arc::new(channel), is_chain_intact: false, unreported: None };
+    let server = Server { channel: Arc::new(channel), is_chain_intact: false, unreported: None, burst: None };
     server.channel.channels.gate.add(&server.channel);
     let run = move || {
         forebay_fuse::transport::unpin();
@@ -47,6 +53,8 @@ struct Server {
     /// A file that has been written since the kernel last heard of its size, and the end of those writes if all of them
     /// were done in full.
     unreported: Option<(InodeId, Option<u64>)>,
+    /// Present while small reads are collected. They must be started before this thread waits for anything.
+    burst: Option<Vec<PendingRead>>,
 }
 
 impl Server {
@@ -55,12 +63,17 @@ impl Server {
         let (endpoint, uid, _within) = (&channel.endpoint, channel.uid, channel.channels.runtime.enter());
         let (mut check_at, mut idle_checks) = (Deadline::after_ms(CHECK_INTERVAL_MS), 0);
         loop {
-            match endpoint.receive() {
+            let received = endpoint.receive();
+            if !matches!(&received, Received::Entry(_, Ok(request)) if is_small_read(request)) {
+                self.start_burst();
+            }
+            match received {
                 Received::Entry(tag, request) => {
                     idle_checks = 0;
                     if let Ok(request) = &request
                         && LIMITS.may_apply((channel.pid, uid))
                     {
+                        self.start_burst();
                         endpoint.notify();
                         channel
                             .channels
@@ -135,15 +148,25 @@ impl Server {
         }
     }
 
-    fn read(&self, tag: u64, request: Request) {
-        let (channel, runtime) = (self.channel.clone(), &self.channel.channels.runtime);
+    fn start_burst(&mut self) {
+        if let Some(reads) = self.burst.take().filter(|reads| !reads.is_empty()) {
+            let reads: FuturesUnordered<_> = reads.into_iter().map(PendingRead::finish).collect();
+            self.channel.channels.runtime.spawn(reads.count());
+        }
+    }
+
+    fn read(&mut self, tag: u64, request: Request) {
+        let channel = self.channel.clone();
         let cost = request.len.clamp(SMALL_READ_BYTES, PIECE_BYTES);
         let permit = channel.read_budget.try_take(cost).or_else(|| {
+            self.start_burst();
             channel.endpoint.notify();
-            runtime.block_on(channel.read_budget.take(cost))
+            channel.channels.runtime.block_on(channel.read_budget.take(cost))
         });
         let mut work = Box::pin(async move { channel.read(request).await });
-        if let Poll::Ready(outcome) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        if self.burst.is_none()
+            && let Poll::Ready(outcome) = work.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+        {
             // A read that does not wait is too short to be worth timing.
             self.channel.account(Work::Read, outcome, Duration::ZERO);
             self.channel.endpoint.complete(tag, outcome);
@@ -153,8 +176,21 @@ impl Server {
             return;
         }
         let completion = Completion { channel: self.channel.clone(), tag, outcome: Outcome::Failed(EIO) };
-        runtime.spawn(PendingRead { work, completion, _permit: permit }.finish());
+        let read = PendingRead { work, completion, _permit: permit };
+        if let Some(burst) = &mut self.burst {
+            burst.push(read);
+            if burst.len() == BURST_READS {
+                self.start_burst();
+            }
+        } else {
+            self.channel.channels.runtime.spawn(read.finish());
+            self.burst = is_small_read(&request).then(Vec::new);
+        }
     }
+}
+
+fn is_small_read(request: &Request) -> bool {
+    request.operation != Operation::Write && request.len < SMALL_READ_BYTES
 }
 
 impl Channel {
