@@ -4,7 +4,7 @@
 //! request per piece. The shard lists such files ([`forebay_meta::FragmentedFile`]). Once a file has been unchanged for
 //! [`QUIET_SECS`], the leader walks its extent map one window at a time. It reads the parts worth rewriting
 //! ([`forebay_cache::repack`]), writes them as stripes, and swaps them in if the map is unchanged. The swap revokes any
-//! exclusive lease, so a file in use is skipped until its extent map is the greater cost ([`URGENT_EXTENTS`]).
+//! exclusive lease, so a file in use is skipped, and a write ends the pass, until its extent map is the greater cost ([`URGENT_EXTENTS`]).
 //!
 //! Only the completion of a file is persisted ([`Input::Packed`]), so a new leader starts from the shard's list. The
 //! rate limit is shared with the [rewrite](crate::rewrite).
@@ -16,7 +16,7 @@ use forebay_cache::repack::{Part, plan};
 use forebay_client::{ClientError, Filesystem};
 use forebay_meta::{FragmentedFile, Input};
 use forebay_mover::Stores;
-use forebay_types::{ByteRange, Errno, FsId, InodeId, LifetimeClass, ShardId, limits};
+use forebay_types::{Attr, ByteRange, Errno, FsId, InodeId, LifetimeClass, ShardId, limits};
 use forebay_wire::details::BackgroundWork;
 use forebay_wire::map::DriveClass;
 use futures::StreamExt;
@@ -29,6 +29,10 @@ use crate::rewrite::has_replica_down;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A file is defragmented once it has been unchanged for this long.
 const QUIET_SECS: u64 = 5;
+/// An open file must be unchanged for longer than its writer may buffer data.
+const OPEN_QUIET_SECS: u64 = 10;
+/// A part of less than a block needs this many extents to be worth a stripe.
+const TINY_PART_EXTENTS: usize = 64;
 /// Extents of this mean size cost readers little, and a rewrite would empty their caches. Such a file must be closed, and
 /// unchanged for longer.
 const MEDIUM_BYTES: u64 = 32 << 10;
@@ -99,10 +103,10 @@ impl Packer {
             let due = |file: &&FragmentedFile| {
                 // A time in the future is from before a clock step, and must not postpone the work.
                 let quiet_secs = now.abs_diff(file.changed.secs);
-                let is_unused = || quiet_secs >= MEDIUM_QUIET_SECS && !self.member.metadata.is_open(file.fs, file.ino);
-                quiet_secs >= QUIET_SECS
+                let is_open = self.member.metadata.is_open(file.fs, file.ino);
+                quiet_secs >= if is_open { OPEN_QUIET_SECS } else { QUIET_SECS }
                     && !has_replica_down(&self.member.map.get(), shard)
-                    && (file.mean_bytes < MEDIUM_BYTES || is_unused())
+                    && (file.mean_bytes < MEDIUM_BYTES || quiet_secs >= MEDIUM_QUIET_SECS && !is_open)
                     || file.extents >= URGENT_EXTENTS
             };
             for file in files.iter().filter(due) {
@@ -121,7 +125,7 @@ impl Packer {
 
     async fn pack_file(&self, shard: ShardId, file: &FragmentedFile) {
         let FragmentedFile { fs, ino, extents, .. } = *file;
-        match self.pass(fs, ino).await {
+        match self.pass(fs, ino, extents >= URGENT_EXTENTS).await {
             Ok(PassOutcome::Packed(version)) => {
                 // If leadership was lost or the file has changed, it stays listed and is processed again.
                 let _ = self.member.metadata.submit(shard, Input::Packed { fs, ino, version }).await;
@@ -148,12 +152,12 @@ impl Packer {
     }
 
     /// Makes one pass over a file.
-    async fn pass(&self, id: FsId, ino: InodeId) -> Result<PassOutcome, ClientError> {
+    async fn pass(&self, id: FsId, ino: InodeId, is_urgent: bool) -> Result<PassOutcome, ClientError> {
         let fs = self.filesystem(id).await?;
-        self.still_open(id, &fs, self.windows(&fs, ino).await).await
+        self.still_open(id, &fs, self.windows(&fs, ino, is_urgent).await).await
     }
 
-    async fn windows(&self, fs: &Filesystem, ino: InodeId) -> Result<PassOutcome, ClientError> {
+    async fn windows(&self, fs: &Filesystem, ino: InodeId, is_urgent: bool) -> Result<PassOutcome, ClientError> {
         let class = fs.mover().lifetime_class(ino).await?;
         let stripe_bytes = u64::from(self.member.map.get().geometry.data) * limits::CHUNK_MAX_BYTES as u64;
         let mut at = 0;
@@ -167,13 +171,16 @@ impl Packer {
             // Defragmenting idle data would bring it back to the hot drives.
             let (map, mut parts) = (self.member.map.get(), plan(&extents, stripe_bytes));
             parts.retain(|part| part.expect.iter().all(|it| map.extent_class(it) != Some(DriveClass::Warm)));
+            parts.retain(|part| part.range.len >= limits::BLOCK_BYTES as u64 || part.expect.len() >= TINY_PART_EXTENTS);
             let mut parts = futures::stream::iter(parts)
                 .map(|part| self.pack(fs, ino, class, part))
                 .buffer_unordered(CONCURRENT_PARTS);
             while let Some(ended) = parts.next().await {
                 match ended {
+                    // Further exchanges would keep the writer from holding a lease.
+                    Ok(changed) if changed.mtime != attr.mtime && !is_urgent => return Ok(PassOutcome::Changed),
                     // Each exchange raises the version, but the replies may arrive in any order.
-                    Ok(changed) => now = changed.max(now),
+                    Ok(changed) => now = changed.version.max(now),
                     Err(ClientError::Posix(Errno::Again | Errno::NoEntry | Errno::Stale)) => {
                         return Ok(PassOutcome::Changed);
                     }
@@ -191,8 +198,8 @@ impl Packer {
         }
     }
 
-    /// Rewrites one part into its own stripe, within the rate limit. Returns the file's new version.
-    async fn pack(&self, fs: &Filesystem, ino: InodeId, class: LifetimeClass, part: Part) -> Result<u64, ClientError> {
+    /// Rewrites one part into its own stripe, within the rate limit. Returns the file's new attributes.
+    async fn pack(&self, fs: &Filesystem, ino: InodeId, class: LifetimeClass, part: Part) -> Result<Attr, ClientError> {
         let (bytes, extents) = (part.range.len, part.expect.len() as u64);
         self.member.wait_for_pack_rate(bytes, false).await;
         let stripes = part.expect.iter().filter_map(|extent| extent.location.stripe()).map(|at| at.stripe);
@@ -202,6 +209,6 @@ impl Packer {
         // Reading a part takes one request per extent, so record the latency per extent.
         self.member.rewrites.note_latency(begun.elapsed() / extents.max(1) as u32);
         self.counters.packed(extents, bytes);
-        Ok(attr.version)
+        Ok(attr)
     }
 }

@@ -30,12 +30,13 @@ for name, value in re.findall(r"pub const (\w+): \w+ = (.*);", os.environ["LIMIT
 workloads: list[tuple[Workload, int]] = []
 
 
-def drives(of_group: str, *names: str) -> Callable[[Workload], None]:
+def drives(of_group: str, *names: str) -> Callable[[Workload], Workload]:
     """Declares a workload, which gets a random generator and TIMES the largest of the limits."""
 
-    def declare(work: Workload) -> None:
+    def declare(work: Workload) -> Workload:
         if of_group == group:
             workloads.append((work, TIMES * max(LIMITS[name] for name in names)))
+        return work
 
     return declare
 
@@ -105,7 +106,6 @@ def matrix_by_columns(rng: Random, rows: int) -> None:
 
 @drives("data", "EXTENTS_PER_COMMIT")
 def threads_mark_pages(rng: Random, pages: int) -> None:
-    pages = (256 << 20) // PAGE if IS_FULL else pages
     file, (written, stored) = create("pages"), rng.sample(range(PAGE), 2)
     os.ftruncate(file, pages * PAGE)
     with mmap.mmap(file, 0) as mapped:
@@ -120,6 +120,11 @@ def threads_mark_pages(rng: Random, pages: int) -> None:
         in_threads(work)
         mapped.flush()
     finish(file)
+
+
+@drives("pages", "EXTENTS_PER_COMMIT")
+def threads_mark_256_mib(rng: Random, _: int) -> None:
+    threads_mark_pages(rng, (256 << 20) // PAGE)
 
 
 @drives("data", "INLINE_MAX", "INLINE_BYTES_PER_EXCHANGE", *["BODY_MAX_BYTES"] * IS_FULL)
@@ -335,4 +340,4 @@ for directory in sys.argv[4:]:
     for work, count in workloads:
         began = time.monotonic()
         work(Random(f"{seed} {work.__name__}"), count)
-        print(f"{work.__name__} in {directory}: {time.monotonic() - began:.1f} s", file=sys.stderr)
+        print(f"{work.__name__} in {directory}: {time.monotonic() - began:.1f} s")

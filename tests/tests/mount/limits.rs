@@ -56,8 +56,8 @@ fn play(settings: &ClusterSettings, times: u64, steps: &[&str]) {
     for step in steps.iter().chain(&["fb fsck demo"]) {
         let (node, began) = (at.client(usize::from(step.starts_with("same"))), Instant::now());
         let ran = script::run(&at.cluster, node, &format!("{prelude}{step}"), deadline);
-        ran.unwrap_or_else(|error| panic!("FOREBAY_SEED={seed} replays this: {step}: {error}"));
-        println!("{:.1} s: {step}", began.elapsed().as_secs_f64());
+        let output = ran.unwrap_or_else(|error| panic!("FOREBAY_SEED={seed} replays this: {step}: {error}"));
+        println!("{output}{:.1} s: {step}", began.elapsed().as_secs_f64());
     }
     for node in [0, 1].map(|place| at.client(place)) {
         let peak = "awk '/VmHWM/ { print int($2 / 1024) }' /proc/$(pgrep -nx forebay-client)/status";
@@ -91,6 +91,11 @@ fn roomy() -> ClusterSettings {
 #[test]
 fn long_data_at_ten_times_the_limits_survives_all_features() {
     play(&roomy(), 10, &[THROUGH_ALL_FEATURES, REWRITE].concat());
+}
+
+#[test]
+fn long_threads_mark_every_page_of_256_mib() {
+    play(&roomy(), 10, &["both pages", "same $T/d $M/d"]);
 }
 
 #[test]

@@ -233,6 +233,38 @@ fn writes_during_defragmentation_are_kept() {
 }
 
 #[test]
+fn defragmentation_leaves_a_writer_and_tiny_parts_alone() {
+    crate::simulate(async || {
+        let world = Testbed::start(Plan::THREE).await;
+        let fs = world.mount("one").await;
+        let matrix = fs.create_open(&ROOT, fs.root(), b"matrix", 0o644.into(), true).await.unwrap().attr.ino;
+        for column in 0..2 {
+            for row in 0..100 {
+                fs.write(matrix, 8 * (3 * row + column), pattern(8, 1)).await.unwrap();
+            }
+            fs.fsync(matrix).await.unwrap();
+        }
+        // Longer than a file must be idle.
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        assert_eq!(counted(&world, stats::PACKED_BYTES).await, 0);
+
+        pace(&world, 1 << 20).await;
+        let file = Scattered::make(&fs, "f", 2048, 128).await;
+        let has_begun = async || counted(&world, stats::PACKED_BYTES).await > 0;
+        forebay_testbed::until("defragmentation has begun", SOON, has_begun).await;
+        fs.open(&ROOT, file.ino, true, true).await.unwrap();
+        // For longer than the whole pass would take, and in none of its parts.
+        for _ in 0..12 {
+            fs.write(file.ino, file.content.len() as u64, pattern(8, 2)).await.unwrap();
+            fs.fsync(file.ino).await.unwrap();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        let packed = counted(&world, stats::PACKED_BYTES).await;
+        assert!(packed < file.content.len() as u64 * 3 / 4, "{packed} bytes");
+    });
+}
+
+#[test]
 fn sparse_shared_stripes_are_compacted() {
     crate::simulate(async || {
         const FILES: u32 = 100;
