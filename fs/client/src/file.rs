@@ -256,7 +256,9 @@ impl FileState {
     pub fn unsent_bytes(&self) -> u64 {
         let data_bytes = self.dirty.bytes() + self.acknowledged_flush().map_or(0, WriteBuffer::bytes);
         let journal_bytes = self.journaled.memory_bytes().saturating_sub(data_bytes);
-        self.dirty.memory_bytes().saturating_sub(self.prewritten_bytes).max(journal_bytes)
+        // A range of padding is in a tree, and twice in the journal.
+        let padding_bytes = if data_bytes > 0 { 64 * self.padding.len() as u64 } else { 0 };
+        self.dirty.memory_bytes().saturating_sub(self.prewritten_bytes).max(journal_bytes) + padding_bytes
     }
 
     /// Takes the prewritten stripes out. Dropping them abandons them.

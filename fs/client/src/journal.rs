@@ -146,7 +146,7 @@ pub(crate) struct SessionEntry {
     pub clock_start_ns: u64,
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct WriteEntry {
     pub ino: InodeId,
     pub offset: u64,
@@ -154,6 +154,8 @@ pub(crate) struct WriteEntry {
     pub drop_privileges: bool,
     pub appends: bool,
     pub has_range_lease: bool,
+    /// The bytes of mapped pages that no application has stored.
+    pub padding: Vec<forebay_types::ByteRange>,
     pub request: Option<u64>,
 }
 

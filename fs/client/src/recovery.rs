@@ -199,11 +199,11 @@ impl Recovery {
     }
 
     fn restore_write(&mut self, write: WriteEntry, data: Bytes) {
-        let WriteEntry { ino, offset, at, drop_privileges, appends, has_range_lease, request } = write;
+        let WriteEntry { ino, offset, at, drop_privileges, appends, has_range_lease, padding, request } = write;
         self.completed.extend(request.map(|request| (request, None)));
         let file = self.fs.files.get(ino);
         let mut state = file.lock();
-        self.fs.write_back.buffer_write((ino, &mut state), (offset, appends), (None, data));
+        self.fs.write_back.buffer_padded((ino, &mut state), (offset, appends), (None, data), padding);
         state.touch.at = at;
         state.touch.drop_privileges |= drop_privileges;
         let version = if has_range_lease { LeaseReclaim::RANGES } else { 0 };

@@ -123,6 +123,12 @@ pub enum Input {
         /// Each chunk's stripe and index.
         chunks: Vec<(StripeId, u8)>,
     },
+    /// [`Self::Leave`] from which later leaders learn what the session may replay.
+    LeaveWith {
+        session: SessionId,
+        /// The inodes for which it may have unsent work.
+        unsent: Vec<(FsId, InodeId)>,
+    },
 }
 
 impl Input {
@@ -133,6 +139,7 @@ impl Input {
             Self::Peer(step) => step.action.level(),
             // The cluster group has checked the request that made these changes.
             Self::Cluster { .. } => Level::ONE,
+            Self::LeaveWith { .. } => Level::NEWEST,
             Self::Answer { .. }
             | Self::Reap { .. }
             | Self::Erased { .. }

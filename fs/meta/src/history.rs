@@ -1,8 +1,8 @@
 //! Which session has recently changed which bytes and attributes. A leader checks a [`Replay`] against this.
 //!
-//! Every replica keeps the history in memory, so a new leader has it too. It is not replicated state: the leader logs
-//! its decision. Where the history does not reach back far enough, the leader has the [`MissedChanges`] of the leases
-//! that it has taken away. For other inodes the change time decides, for the whole inode.
+//! Every replica keeps the history in memory, for as long as a session may replay against it, so a new leader has it too.
+//! It is not replicated state: the leader logs its decision. Where the history does not reach back far enough, the leader
+//! has the [`MissedChanges`] of the leases that it has taken away. For other inodes the change time decides, for the whole inode.
 //! Reading, evicting and defragmenting a file are no changes.
 //!
 //! The replayed operations ran before those changes, and the client checked their permissions then. So the leader also
@@ -15,6 +15,7 @@ use std::ops::RangeInclusive;
 use forebay_env::Kv;
 use forebay_types::{ByteRange, Cred, Extent, FsId, InodeId, Location, SessionId, Timestamp, limits};
 use forebay_wire::meta::{LoggedOp, MutateOp, Mutation, NewNode, Overlap, Replay, ReplayedOp};
+use rustc_hash::FxHashMap;
 
 use crate::namespace::access::SETGID;
 use crate::namespace::acl;
@@ -26,8 +27,14 @@ pub const PADDED: Cred = Cred { uid: 0, gid: u32::MAX - 1, groups: Vec::new() };
 /// Marks a file whose data an outage has dropped. A leader refuses that if another session has emptied the file since.
 pub const RETURNING: Cred = Cred { uid: 0, gid: u32::MAX - 2, groups: Vec::new() };
 
-/// Changes kept for each shard, of 72 bytes each.
-const KEPT: usize = 1 << 14;
+/// The fewest and the most changes kept for each shard, of about 100 bytes each.
+const MIN_KEPT: usize = 1 << 14;
+const MAX_KEPT: usize = 1 << 20;
+/// The log shows that a session is absent at most this long after its leases have ended, also across a failover.
+const NOTICE_MS: i64 = 60_000;
+/// How long a session may stay away, and how long it may pause during its replay.
+const ABSENCE_MS: i64 = 2 * 3_600_000 + RETURN_MS;
+const RETURN_MS: i64 = 600_000;
 /// The most ranges of a shard's [`MissedChanges`], of about 40 bytes each.
 const MAX_MISSED: usize = 1 << 22;
 /// The most inodes whose change time is remembered for replays in progress.
@@ -47,8 +54,49 @@ const DATA: ByteRange = ByteRange { offset: 0, len: ATTRIBUTES };
 const EVERYTHING: ByteRange = ByteRange { offset: 0, len: u64::MAX };
 
 type Inode = (FsId, InodeId);
-/// The changes with which a replay can conflict.
-type Others = BTreeMap<InodeId, Vec<Change>>;
+
+/// For each inode of a replay: the bytes that matter to it, and the changed ones among them.
+struct Others(BTreeMap<InodeId, (RangeSet, RangeSet)>);
+
+impl Others {
+    fn of(ops: &[ReplayedOp]) -> Self {
+        let mut inodes = BTreeMap::<InodeId, (RangeSet, RangeSet)>::new();
+        for replayed in ops {
+            // A new owner or mode changes the operations' rights.
+            replayed.inodes().for_each(|ino| inodes.entry(ino).or_default().0.insert(ByteRange::between(MODE, XATTRS)));
+            each_change(&replayed.logged.op, &mut |ino, range| {
+                inodes.entry(ino).or_default().0.insert(ByteRange::new(range.offset, range.len));
+            });
+        }
+        Self(inodes)
+    }
+
+    fn add(&mut self, change: Change) {
+        let (Some((wanted, changed)), change) = (self.0.get_mut(&change.inode.1), change.widened()) else { return };
+        // Any change of its data spares a file from removal.
+        if changed.within(DATA).next().is_none() {
+            changed.insert(change.first);
+        }
+        let span = ByteRange::between(change.first.offset, change.first.end() + (change.count - 1) * change.stride);
+        wanted.within(span).flat_map(|part| change.within(part)).for_each(|range| changed.insert(range));
+    }
+
+    fn add_missed(&mut self, ino: InodeId, missed: &RangeSet) {
+        if let Some((wanted, changed)) = self.0.get_mut(&ino) {
+            let met = wanted.ranges().flat_map(|part| missed.within(part));
+            missed.ranges().take(1).chain(met).for_each(|range| changed.insert(range));
+        }
+    }
+
+    fn within(&self, ino: InodeId, range: ByteRange) -> impl Iterator<Item = ByteRange> {
+        let range = ByteRange::new(range.offset, range.len);
+        self.0.get(&ino).into_iter().flat_map(move |(_, changed)| changed.within(range))
+    }
+
+    fn touch(&self, ino: InodeId, attributes: &[u64]) -> bool {
+        attributes.iter().any(|at| self.within(ino, byte(*at)).next().is_some())
+    }
+}
 
 /// A change of `count` records of one length at equal distances, as the ranks of a parallel program make them.
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +118,10 @@ impl Change {
 
     fn touches(self, attribute: u64) -> bool {
         self.within(byte(attribute)).next().is_some()
+    }
+
+    fn empties(self) -> bool {
+        self.first.intersect(DATA) == Some(DATA)
     }
 
     /// The bytes that it may have changed. Only the shard's rows tell where a moved append has landed.
@@ -229,7 +281,7 @@ impl MissedChanges {
         for change in changes_of(input, 0) {
             let absent = self.sets.range_mut(sessions_of(change.inode));
             for (key, missed) in absent.filter(|((_, session), _)| *session != change.session || change.is_moved) {
-                self.emptied.extend((change.first.intersect(DATA) == Some(DATA)).then_some(*key));
+                self.emptied.extend(change.empties().then_some(*key));
                 self.ranges -= missed.len();
                 change.widened().within(EVERYTHING).for_each(|range| missed.insert(range));
                 if self.ranges + missed.len() > MAX_MISSED {
@@ -239,42 +291,72 @@ impl MissedChanges {
             }
         }
     }
-
-    /// The changed bytes of an inode that matter to a session's operations, if they are known.
-    fn meeting(&self, (inode, session): (Inode, SessionId), ops: &[ReplayedOp]) -> Option<Vec<ByteRange>> {
-        let missed = self.sets.get(&(inode, session))?;
-        // Any change of its data spares a file from removal, and a new owner or mode changes the operations' rights.
-        let mut met = Vec::from_iter(missed.ranges().take(1).chain(missed.within(ByteRange::between(MODE, XATTRS))));
-        for replayed in ops {
-            each_change(&replayed.logged.op, &mut |ino, range| {
-                if ino == inode.1 {
-                    met.extend(missed.within(ByteRange::new(range.offset, range.len)));
-                }
-            });
-        }
-        Some(met)
-    }
 }
 
 fn sessions_of(inode: Inode) -> RangeInclusive<(Inode, SessionId)> {
     (inode, SessionId(0))..=(inode, SessionId(u64::MAX))
 }
 
-/// A replica's recent changes. Times are those of its host's monotonic clock.
+/// A session that is away, or is replaying its work.
 #[derive(Debug)]
+struct Absence {
+    /// It needs the changes from the first time on, until the second.
+    from_ms: i64,
+    until_ms: i64,
+    /// The inodes for which it may have unsent work, if the leader that let it leave knew them.
+    inodes: Option<Vec<Inode>>,
+}
+
+/// A replica's recent changes. Times are those of its host's monotonic clock.
+#[derive(Default, Debug)]
 pub struct ChangeHistory {
-    changes: VecDeque<Change>,
+    /// Each change, with the number of its inode's previous one.
+    changes: VecDeque<(Change, Option<usize>)>,
+    /// The number of the first of them.
+    dropped: usize,
+    /// The number of each inode's last change.
+    latest: FxHashMap<Inode, usize>,
     /// It has every change after this time.
     complete_after_ms: i64,
     /// When an inode last changed before that, by any session but the one that replays. The replay itself moves the
     /// inode's change time, so that is read only once.
     earlier: BTreeMap<(Inode, SessionId), i64>,
+    /// When a replay last found that another session had truncated its file to nothing.
+    emptied: BTreeMap<(Inode, SessionId), i64>,
+    absences: BTreeMap<SessionId, Absence>,
 }
 
 impl ChangeHistory {
     /// An empty history, for a replica that has applied unknown entries until now.
     pub fn new(now_ms: i64) -> Self {
-        Self { changes: VecDeque::new(), complete_after_ms: now_ms, earlier: BTreeMap::new() }
+        Self { complete_after_ms: now_ms, ..Self::default() }
+    }
+
+    /// Learns which sessions are absent, from any input that was not refused.
+    pub fn note_absences(&mut self, input: &Input, now_ms: i64) {
+        let (session, for_ms, inodes) = match input {
+            Input::Leave { session } => (*session, ABSENCE_MS, None),
+            Input::LeaveWith { session, unsent } => (*session, ABSENCE_MS, Some(unsent.clone())),
+            Input::Join { session } if self.absences.contains_key(session) => (*session, RETURN_MS, None),
+            Input::Mutate(mutation) => match mutation.op {
+                MutateOp::Replay(_) => (mutation.id.session, RETURN_MS, None),
+                MutateOp::EndSession { session } => return drop(self.absences.remove(&session)),
+                _ => return,
+            },
+            _ => return,
+        };
+        self.absences.retain(|_, absence| now_ms < absence.until_ms);
+        let from_ms = self.absences.get(&session).map_or(now_ms - NOTICE_MS, |absence| absence.from_ms);
+        self.absences.insert(session, Absence { from_ms, until_ms: now_ms + for_ms, inodes });
+    }
+
+    pub(crate) fn was_absent(&self, session: SessionId) -> bool {
+        self.absences.contains_key(&session)
+    }
+
+    /// The inodes for which a session may have unsent work, if it has left and they are known.
+    pub fn unsent_of(&self, session: SessionId) -> Option<&[(FsId, InodeId)]> {
+        self.absences.get(&session)?.inodes.as_deref()
     }
 
     /// Records an input that was applied without an error.
@@ -282,15 +364,48 @@ impl ChangeHistory {
         let regrouped = before.0.into_iter().filter(|(change, group)| given_group(shard, change.inode) != *group);
         let regrouped = regrouped.map(|(change, _)| Change { at_ms: now_ms, ..change });
         for change in changes_of(input, now_ms).into_iter().chain(regrouped) {
-            if self.changes.len() == KEPT
-                && let Some(Change { inode, session, at_ms, .. }) = self.changes.pop_front()
-            {
-                self.complete_after_ms = at_ms;
-                let replaying = self.earlier.range_mut(sessions_of(inode));
-                replaying.filter(|((_, by), _)| *by != session).for_each(|(_, last)| *last = at_ms.max(*last));
+            if self.changes.len() == MAX_KEPT {
+                self.drop_oldest();
             }
-            self.changes.push_back(change);
+            let previous = self.latest.insert(change.inode, self.dropped + self.changes.len());
+            self.changes.push_back((change, previous));
         }
+        let absences = self.absences.values().filter(|absence| now_ms < absence.until_ms);
+        let needed_from_ms = absences.map(|absence| absence.from_ms).fold(now_ms - NOTICE_MS, i64::min);
+        while self.changes.len() > MIN_KEPT && self.changes[0].0.at_ms < needed_from_ms {
+            self.drop_oldest();
+        }
+        if self.changes.capacity() > 4 * self.changes.len().max(MIN_KEPT) {
+            self.changes.shrink_to_fit();
+            self.latest.shrink_to_fit();
+        }
+    }
+
+    fn drop_oldest(&mut self) {
+        let Some((Change { inode, session, at_ms, .. }, _)) = self.changes.pop_front() else { return };
+        if self.latest.get(&inode) == Some(&self.dropped) {
+            self.latest.remove(&inode);
+        }
+        (self.dropped, self.complete_after_ms) = (self.dropped + 1, at_ms);
+        let replaying = self.earlier.range_mut(sessions_of(inode));
+        replaying.filter(|((_, by), _)| *by != session).for_each(|(_, last)| *last = at_ms.max(*last));
+    }
+
+    /// An inode's changes from a time on, newest first.
+    fn since(&self, inode: Inode, since_ms: i64) -> impl Iterator<Item = Change> {
+        let numbered = |number: usize| self.changes.get(number.checked_sub(self.dropped)?).copied();
+        let last = self.latest.get(&inode).copied().and_then(numbered);
+        std::iter::successors(last, move |(_, previous)| previous.and_then(numbered))
+            .map(|(change, _)| change)
+            .take_while(move |change| change.at_ms >= since_ms)
+    }
+
+    /// Whether this is a [`RETURNING`] mark on a file that its replay has just found emptied. After a lease period the mark
+    /// could be that of another outage.
+    pub fn is_needless_mark(&self, Mutation { fs, id, cred, op, .. }: &Mutation, now_ms: i64) -> bool {
+        let MutateOp::SetXattr { ino, .. } = op else { return false };
+        let found_ms = self.emptied.get(&((*fs, *ino), id.session));
+        *cred == RETURNING && found_ms.is_some_and(|found_ms| now_ms - found_ms < limits::LEASE_MS as i64)
     }
 
     /// If the mutation is a replay, removes or marks what conflicts. `in_flight` are the entries before it in the log
@@ -304,20 +419,21 @@ impl ChangeHistory {
     ) -> Result<(), ShardError> {
         let (fs, session) = (mutation.fs, mutation.id.session);
         let MutateOp::Replay(Replay { since_ms, ops }) = &mut mutation.op else { return Ok(()) };
-        let inodes: BTreeSet<InodeId> = ops.iter().flat_map(ReplayedOp::inodes).collect();
-        let is_near = |change: &Change| change.inode.0 == fs && inodes.contains(&change.inode.1);
-        let recent = self.changes.iter().rev().take_while(|change| change.at_ms >= *since_ms).copied();
-        let recent = Vec::from_iter(recent.filter(is_near));
+        let mut others = Others::of(ops);
+        let inodes = BTreeSet::from_iter(others.0.keys().map(|ino| (fs, *ino)));
+        let recent = Vec::from_iter(inodes.iter().flat_map(|inode| self.since(*inode, *since_ms)));
         let stored = Vec::from_iter(recent.iter().copied().filter(|it| it.is_moved && it.session == session));
+        let is_near = |change: &Change| inodes.contains(&change.inode);
         let pending = Vec::from_iter(in_flight.flat_map(|input| changes_of(input, now_ms)).filter(is_near));
         // The group that a directory will give is not known until the entry is applied.
         let regrouped = pending.iter().filter(|change| change.touches(MODE) || change.touches(GROUP));
         let regrouped = regrouped.map(|it| Change::new(it.inode, it.session, now_ms, byte(GIVEN_GROUP)));
-        let mut others = Others::new();
+        self.emptied.retain(|_, found_ms| now_ms - *found_ms < limits::LEASE_MS as i64);
         for change in recent.into_iter().chain(pending.iter().copied()).chain(regrouped) {
             // After a moved append, its own session's later offsets are wrong too.
             if change.session != session || change.is_moved {
-                others.entry(change.inode.1).or_default().push(change.widened());
+                others.add(change);
+                self.emptied.extend(change.empties().then_some(((change.inode, session), now_ms)));
             }
         }
         // A directory's change time also moves with its entries, so only recorded changes count here.
@@ -326,14 +442,15 @@ impl ChangeHistory {
             self.earlier.clear();
         }
         let millis = |time: Timestamp| time.secs.saturating_mul(1000).saturating_add((time.nanos / 1_000_000).into());
-        for inode in inodes.into_iter().map(|ino| (fs, ino)) {
+        for inode in inodes {
             let age_ms = shard.attr(fs, inode.1)?.map(|attr| millis(wall).saturating_sub(millis(attr.ctime)));
             let changed_ms = age_ms.map_or(i64::MIN, |age_ms| now_ms.saturating_sub(age_ms));
             let at_ms = *self.earlier.entry((inode, session)).or_insert(changed_ms.min(self.complete_after_ms));
             if at_ms >= *since_ms {
-                let ranges = missed.meeting((inode, session), ops).unwrap_or_else(|| vec![EVERYTHING]);
-                let changes = ranges.into_iter().map(|range| Change::new(inode, session, at_ms, range));
-                others.entry(inode.1).or_default().extend(changes);
+                match missed.sets.get(&(inode, session)) {
+                    Some(missed) => others.add_missed(inode.1, missed),
+                    None => others.add(Change::new(inode, session, at_ms, EVERYTHING)),
+                }
             }
         }
         let mut room = limits::EXTENTS_PER_MESSAGE;
@@ -343,7 +460,7 @@ impl ChangeHistory {
             }
             replayed.overlap = if is_restricted { Overlap::Partial } else { overlap(replayed, &others, &mut room) };
             if let Some(change) = moved(replayed, (fs, session), now_ms) {
-                others.entry(change.inode.1).or_default().push(change.widened());
+                others.add(change);
             }
             keep_rights(replayed, &others, |ino| {
                 shard.view(wall).inode(fs, ino).ok().flatten().is_some_and(|inode| inode.frozen)
@@ -353,19 +470,15 @@ impl ChangeHistory {
     }
 }
 
-fn has_changed(others: &Others, ino: InodeId, attributes: &[u64]) -> bool {
-    others.get(&ino).into_iter().flatten().any(|change| attributes.iter().any(|at| change.touches(*at)))
-}
-
 /// Lets an operation pass the checks that it passed when it ran. A frozen inode still refuses it.
 fn keep_rights(replayed: &mut ReplayedOp, others: &Others, is_frozen: impl Fn(InodeId) -> bool) {
     // Only the superuser passes the checks of ownership, which a new owner or sticky bit can fail.
-    let may_need_root = replayed.inodes().any(|ino| has_changed(others, ino, &[MODE, USER]));
+    let may_need_root = replayed.inodes().any(|ino| others.touch(ino, &[MODE, USER]));
     let gets_root = may_need_root && !replayed.inodes().any(is_frozen);
     let LoggedOp { cred, op, .. } = &mut replayed.logged;
     if let MutateOp::SetAttr { ino, set } = op {
         // A later `chown` would have cleared the set-id bits.
-        if has_changed(others, *ino, &[USER]) {
+        if others.touch(*ino, &[USER]) {
             set.mode = set.mode.map(|mode| mode & !0o6000);
         }
         set.drop_privileges |= gets_root && cred.uid != 0 && set.size.is_some();
@@ -394,7 +507,7 @@ fn restrict_heir(op: &mut MutateOp, others: &Others) -> bool {
         return false;
     }
     let (MutateOp::Create { parent, mode, .. } | MutateOp::Mkdir { parent, mode, .. }) = op else { return false };
-    let restricts = mode.mode & 0o077 != 0 && has_changed(others, *parent, &[GIVEN_GROUP, DEFAULT_ACL]);
+    let restricts = mode.mode & 0o077 != 0 && others.touch(*parent, &[GIVEN_GROUP, DEFAULT_ACL]);
     if restricts {
         mode.mode &= !0o077;
     }
@@ -404,10 +517,7 @@ fn restrict_heir(op: &mut MutateOp, others: &Others) -> bool {
 /// Compares an operation with the other sessions' changes. A commit loses the bytes that they have changed, unless it
 /// appends. The log entry has `room` for so many more extents.
 fn overlap(replayed: &mut ReplayedOp, others: &Others, room: &mut usize) -> Overlap {
-    let changed = |ino: InodeId, range: ByteRange| {
-        let range = ByteRange::new(range.offset, range.len);
-        others.get(&ino).into_iter().flatten().flat_map(move |change| change.within(range))
-    };
+    let changed = |ino, range| others.within(ino, range);
     let mut overlaps = replayed.named.victim.is_some_and(|victim| changed(victim, DATA).next().is_some());
     each_change(&replayed.logged.op, &mut |ino, range| overlaps |= changed(ino, range).next().is_some());
     match &mut replayed.logged.op {

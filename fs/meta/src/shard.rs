@@ -164,6 +164,7 @@ impl<K: Kv> Shard<K> {
             Input::Split { .. } => entry.split_above = Some(self.config.split_above),
             Input::Join { .. }
             | Input::Leave { .. }
+            | Input::LeaveWith { .. }
             | Input::Digest { .. }
             | Input::Answer { .. }
             | Input::Reap { .. }
@@ -589,7 +590,9 @@ fn run(tx: &mut Tx<'_>, entry: &Entry) -> Result<Option<MetaReply>, ShardError> 
         Input::Lost { chunks } => slots::lost(tx, chunks).map(|()| Some(MetaReply::Done)),
         Input::Packed { fs, ino, version } => ragged::packed(tx, *fs, *ino, *version).map(Some),
         Input::Join { session } => session::set_joined(tx, *session, true).map(Some),
-        Input::Leave { session } => session::set_joined(tx, *session, false).map(Some),
+        Input::Leave { session } | Input::LeaveWith { session, .. } => {
+            session::set_joined(tx, *session, false).map(Some)
+        }
         Input::Displace { sessions, number } => session::displace(tx, sessions, *number, &[]).map(Some),
         Input::DisplaceFrom { sessions, number, files } => session::displace(tx, sessions, *number, files).map(Some),
         Input::Heard { session, number } => session::heard(tx, *session, *number).map(Some),

@@ -6,8 +6,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use forebay_direct::Record;
 use forebay_erasure::crc;
-use forebay_types::InodeId;
 use forebay_types::limits::BLOCK_BYTES;
+use forebay_types::{ByteRange, InodeId};
 
 use super::appends::SentAppends;
 use super::requests::Origin;
@@ -68,12 +68,12 @@ impl JournaledWrites {
         self.last_order = self.recorder.get_or_insert_with(|| recorder.clone()).next_order();
         let origin = Origin::current();
         let request = origin.as_ref().map(|origin| origin.id);
+        let (start, end) = (write.offset, write.offset + data.len() as u64);
         self.insert(self.last_order, (WriteEntry { request, ..write }, origin), data);
-        let end = write.offset + data.len() as u64;
         let is_covered = |&(offset, order): &(u64, u64), earlier: &mut Write| {
             order < self.last_order && offset + earlier.len() <= end
         };
-        let covered = self.writes.extract_if((write.offset, 0)..(end, 0), is_covered);
+        let covered = self.writes.extract_if((start, 0)..(end, 0), is_covered);
         self.data_bytes -= covered.map(|(_, earlier)| earlier.len()).sum::<u64>();
     }
 
@@ -81,7 +81,8 @@ impl JournaledWrites {
         let is_whole = entry.offset.is_multiple_of(BLOCK_BYTES as u64) && data.len().is_multiple_of(BLOCK_BYTES);
         let crcs = is_whole.then(|| crc::block_crcs(data).into_boxed_slice());
         let data_crc = crcs.as_deref().map_or_else(|| crc::crc32c(data), crc::combine);
-        let record = self.recorder.as_ref().and_then(|it| it.add_at(order, &Entry::Write(entry), data_crc, data));
+        let record =
+            self.recorder.as_ref().and_then(|it| it.add_at(order, &Entry::Write(entry.clone()), data_crc, data));
         self.data_bytes += data.len() as u64;
         self.writes.extend(record.map(|record| ((entry.offset, order), Write { entry, origin, record, crcs })));
     }
@@ -148,7 +149,9 @@ impl JournaledWrites {
             let (start, end) = (offset.max(kept.start), (offset + write.len()).min(kept.end));
             if start < end {
                 let mut rest = write.record.data().slice((start - offset) as usize..(end - offset) as usize);
-                self.insert(order, (WriteEntry { offset: start, ..write.entry }, None), &mut rest);
+                let padding = write.entry.padding.iter().filter_map(|it| it.intersect(ByteRange::between(start, end)));
+                let entry = WriteEntry { offset: start, padding: padding.collect(), ..write.entry };
+                self.insert(order, (entry, None), &mut rest);
             }
         }
         if self.is_empty() {

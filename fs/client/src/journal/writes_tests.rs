@@ -9,8 +9,9 @@ fn checksums_are_reused_only_for_whole_blocks_of_the_recorded_memory() {
     recorder.start(Journal::create(8 << 20, 0).unwrap());
     let mut write = |offset: u64, len: u64| {
         let mut data = Bytes::from_iter((0..len).map(|n| ((n + offset) % 251) as u8));
-        let (drop_privileges, appends, has_range_lease, request, at) = Default::default();
-        let entry = WriteEntry { ino: InodeId(1), offset, at, drop_privileges, appends, has_range_lease, request };
+        let (drop_privileges, appends, has_range_lease, request, at, padding) = Default::default();
+        let entry =
+            WriteEntry { ino: InodeId(1), offset, at, drop_privileges, appends, has_range_lease, padding, request };
         writes.add(&recorder, entry, &mut data);
         data
     };

@@ -246,11 +246,16 @@ async fn place(
     }
 }
 
-/// Gives an unnamed directory an interim name in the parent that it records, because only a rename changes that. Returns
-/// the entry, or `None` if the directory has another one.
+/// Gives an unnamed directory an interim name in the parent that it records, because only a rename checks for a cycle, or in
+/// `lost+found` if that has been removed. Returns the entry, or `None` if the directory has another one.
 async fn link_directory(fs: &Filesystem, ino: InodeId) -> Result<Option<(InodeId, Bytes)>, ClientError> {
-    let (dir, name) = (fs.origin_of(ino).await?, conflict_name(b".replayed", ino));
-    fs.link(&Cred::ROOT, ino, dir, &name).await.map(drop).or_else(only_timeout)?;
+    let (mut dir, name) = (fs.origin_of(ino).await?, conflict_name(b".replayed", ino));
+    let mut linked = fs.link(&Cred::ROOT, ino, dir, &name).await;
+    if matches!(linked, Err(ClientError::Posix(Errno::NoEntry))) {
+        dir = lost_and_found(fs).await?;
+        linked = fs.link(&Cred::ROOT, ino, dir, &name).await;
+    }
+    linked.map(drop).or_else(only_timeout)?;
     place(fs, &Cred::ROOT, (ino, Whereabouts::Named), (dir, name)).await
 }
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use forebay_types::{ByteRange, InodeId, LeaseMode};
+use forebay_meta::RangeSet;
+use forebay_types::{ByteRange, InodeId, LeaseMode, limits};
 use tokio::time::Instant;
 
 use super::{FLUSH_AT_BYTES, TO_END, WriteBack};
@@ -20,9 +21,11 @@ const FILE_PART_OF_DIRTY_LIMIT: u64 = 8;
 
 const FILE_DIRTY_LIMIT_BYTES: (u64, u64) = (32 << 20, 128 << 20);
 
-/// The runs of mapped pages that applications have stored to. A store leaves some bytes of a number as they were, and an
-/// array must not become an extent per number. So a run goes on while each word of 8 bytes has a change.
-fn stored_runs(before: &[u8], after: &[u8]) -> Vec<Range<usize>> {
+/// The runs of mapped pages that applications have stored to: exactly the changed bytes, if those are at most `room` runs.
+///
+/// A store leaves some bytes of a number as they were, and a large array must not become an extent per number. So
+/// otherwise a run goes on while each word of 8 bytes has a change.
+fn stored_runs(before: &[u8], after: &[u8], room: usize) -> Vec<Range<usize>> {
     const WORD: usize = 8;
     let mut runs: Vec<Range<usize>> = Vec::new();
     for (word, (before, after)) in before.chunks(WORD).zip(after.chunks(WORD)).enumerate() {
@@ -34,7 +37,17 @@ fn stored_runs(before: &[u8], after: &[u8]) -> Vec<Range<usize>> {
             _ => runs.push(start + (0..last).find(differs).unwrap_or(last)..end),
         }
     }
-    runs
+    let mut exact: Vec<Range<usize>> = Vec::new();
+    for at in runs.iter().cloned().flatten().filter(|at| before[*at] != after[*at]) {
+        match exact.last_mut() {
+            Some(run) if run.end == at => run.end += 1,
+            _ => exact.push(at..at + 1),
+        }
+        if exact.len() > room {
+            return runs;
+        }
+    }
+    exact
 }
 
 impl WriteBack {
@@ -45,20 +58,19 @@ impl WriteBack {
         offset: u64,
         (before, after): (&[u8], Bytes),
     ) -> u64 {
-        let (range, mut padding) = (ByteRange::new(offset, after.len() as u64), std::mem::take(&mut state.padding));
+        let (range, mut padding) = (ByteRange::new(offset, after.len() as u64), RangeSet::default());
         // Bytes that are buffered already remain what they are.
+        state.padding.within(range).for_each(|part| padding.insert(part));
         let mut gap = offset;
         for (at, piece) in state.unstored(range).pieces() {
             padding.insert(ByteRange::between(gap, at));
             gap = at + piece.len() as u64;
         }
         padding.insert(ByteRange::between(gap, range.end()));
-        for run in stored_runs(before, &after) {
+        for run in stored_runs(before, &after, limits::EXTENTS_PER_MESSAGE.saturating_sub(state.padding.len())) {
             padding.remove(ByteRange::new(offset + run.start as u64, run.len() as u64));
         }
-        let unsent = self.buffer_data((ino, state), offset, (None, after));
-        state.padding = padding;
-        unsent
+        self.buffer_padded((ino, state), (offset, false), (None, after), padding.ranges().collect())
     }
 
     /// [`Self::buffer_write`] for data that is no append.
@@ -74,19 +86,31 @@ impl WriteBack {
     /// Buffers data, and returns the memory used by the file's unsent data.
     pub(crate) fn buffer_write(
         &self,
+        file: (InodeId, &mut FileState),
+        at: (u64, bool),
+        data: (Option<Author>, Bytes),
+    ) -> u64 {
+        self.buffer_padded(file, at, data, Vec::new())
+    }
+
+    /// [`Self::buffer_write`] for data with [padding](FileState::padding).
+    pub(crate) fn buffer_padded(
+        &self,
         (ino, state): (InodeId, &mut FileState),
         (offset, appends): (u64, bool),
         (author, mut data): (Option<Author>, Bytes),
+        padding: Vec<ByteRange>,
     ) -> u64 {
         let before = state.dirty.bytes();
         state.unleased_since_ms = state.replays_since_ms();
         let range = ByteRange::new(offset, data.len() as u64);
         state.padding.remove(range);
+        padding.iter().for_each(|part| state.padding.insert(*part));
         state.touch = state.touch.with_write(range, appends);
         state.touch.at = Some(wall_clock());
         let Touch { at, drop_privileges, .. } = state.touch;
         let has_range_lease = state.ranges.may_be_dirty() && self.shards.leases.mode(ino) != Some(LeaseMode::Exclusive);
-        let entry = WriteEntry { ino, offset, at, drop_privileges, appends, has_range_lease, request: None };
+        let entry = WriteEntry { ino, offset, at, drop_privileges, appends, has_range_lease, padding, request: None };
         state.journaled.add(&self.shards.leases.recorder, entry, &mut data);
         state.dirty.write(offset, data);
         state.touch.authors = state.touch.authors.and(author.map_or(Authors::Unknown, Authors::One));

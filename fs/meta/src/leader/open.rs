@@ -337,6 +337,7 @@ fn removed_by(entry: &Entry) -> Vec<Inode> {
         Input::Answer { .. }
         | Input::Join { .. }
         | Input::Leave { .. }
+        | Input::LeaveWith { .. }
         | Input::Erased { .. }
         | Input::Slot { .. }
         | Input::Mended { .. }

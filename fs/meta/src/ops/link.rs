@@ -1,7 +1,7 @@
 //! Creates a hard link.
 
 use bytes::Bytes;
-use forebay_types::{Errno, InodeId};
+use forebay_types::{Errno, FileKind, InodeId};
 use forebay_wire::meta::{MetaReply, Mutation, PeerAction};
 
 use crate::error::Fault;
@@ -26,6 +26,11 @@ pub(super) fn apply(
     access::need(&dir, &m.cred, WRITE)?;
     if ino.shard() == tx.me {
         let attr = peer::add_link(tx, m.fs, ino, dir.quota_dir)?;
+        if attr.kind == FileKind::Directory {
+            let mut inode = dir::need_inode(tx, m.fs, ino)?;
+            inode.parent = dir.home();
+            tx.put_inode(m.fs, &mut inode);
+        }
         dir::insert(tx, m.fs, &mut dir, name, ino, attr.kind);
         let reply = MetaReply::Entry { ino, kind: attr.kind, attr: Some(attr), created: true };
         return Ok(Outcome::Done(reply));

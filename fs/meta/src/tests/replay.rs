@@ -218,6 +218,38 @@ fn the_changes_that_a_session_has_missed_outlast_the_history() {
 }
 
 #[test]
+fn every_replica_keeps_the_changes_that_an_absent_session_needs() {
+    for has_left in [true, false] {
+        let mut at = Outage::begin();
+        at.run(OTHER, at.write(&[2], "BB"));
+        if has_left {
+            at.history.note_absences(&Input::Leave { session: ABSENT }, at.now_ms() + 30_000);
+        }
+        at.world.now.secs += 3600;
+        let now_ms = at.now_ms();
+        for n in 0..163_840 {
+            let input = Input::Mutate(Box::new(at.world.mutation(OTHER, &Cred::ROOT, at.write(&[100 + 2 * n], "B"))));
+            let shard = &at.world.hosts[0].shard;
+            at.history.record(shard, &input, GivenGroups::before(shard, &input), now_ms);
+        }
+        assert_eq!(at.conflicts(at.write(&[0, 101], "a")), !has_left);
+        assert!(at.conflicts(at.write(&[2], "a")) && at.conflicts(at.write(&[100], "a")));
+    }
+}
+
+#[test]
+fn a_new_leader_refuses_the_mark_on_a_file_that_was_emptied() {
+    for size in [0, 1] {
+        let mut at = Outage::begin();
+        at.run(OTHER, at.set(SetAttr { size: Some(size), ..SetAttr::default() }));
+        assert!(at.conflicts(at.write(&[0], "late")));
+        let mark = at.world.mutation(ABSENT, &crate::RETURNING, set_acl(at.file, acl::ACCESS));
+        let is_needless = [0, 10_000].map(|later_ms| at.history.is_needless_mark(&mark, at.now_ms() + later_ms));
+        assert_eq!(is_needless, [size == 0, false]);
+    }
+}
+
+#[test]
 fn a_mode_and_an_access_acl_conflict_with_each_other() {
     for is_mode_later in [false, true] {
         let mut outage = Outage::begin();

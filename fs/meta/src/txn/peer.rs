@@ -160,7 +160,10 @@ pub(crate) fn add_link(tx: &mut Tx<'_>, fs: FsId, ino: InodeId, quota_dir: Optio
     if inode.is_dir() && !inode.linkable {
         return Err(Errno::NotPermitted.into());
     }
-    quota::need_same(quota_dir, &inode)?;
+    // A directory may have only `lost+found` left to go to.
+    if !inode.is_dir() {
+        quota::need_same(quota_dir, &inode)?;
+    }
     match inode.attr.nlink {
         _ if inode.is_dir() => {}
         0 if !inode.linkable => return Err(Errno::NoEntry.into()),

@@ -16,13 +16,15 @@ impl Metadata {
             let (table, now) = (&mut leader_state.leader_leases.table, self.clock.nanos());
             for session in leader_state.absences.due(now, |session| table.is_silent(session, now)) {
                 table.end_session(session);
-                tokio::spawn(self.clone().leave(served.clone(), table.term(), session));
+                let input = Some(table.leave_of(session)).filter(|input| input.level() <= self.client.level());
+                let input = input.unwrap_or(Input::Leave { session });
+                tokio::spawn(self.clone().leave(served.clone(), table.term(), session, input));
             }
         });
     }
 
-    async fn leave(self: Arc<Self>, served: Arc<ReplicaHandle>, term: u64, session: SessionId) {
-        let reply = self.submit_holding(served.id, term, Input::Leave { session }, ()).await;
+    async fn leave(self: Arc<Self>, served: Arc<ReplicaHandle>, term: u64, session: SessionId, input: Input) {
+        let reply = self.submit_holding(served.id, term, input, ()).await;
         let mut opens = served.opens();
         served.leases.with(|leader_state| {
             if leader_state.leader_leases.table.term() != term {

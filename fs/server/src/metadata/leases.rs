@@ -138,14 +138,19 @@ impl SharedLeaderState {
     }
 
     /// Resets the state for a new leadership term.
-    pub fn begin(&self, term: u64, shard: &RwLock<AnyShard>, now_ns: u64) -> Result<(), ShardError> {
+    pub fn begin(
+        &self,
+        term: u64,
+        (shard, history): (&RwLock<AnyShard>, &forebay_meta::ChangeHistory),
+        now_ns: u64,
+    ) -> Result<(), ShardError> {
         let (joined, mut all, displaced, searches) = {
             let shard = read_lock(shard);
             (shard.joined()?, shard.sessions()?, shard.displaced()?, Searches::new(shard.next_stripe_number()?))
         };
         // A session that has left has no leases, but may return with locks.
         all.retain(|session| *session != HOST_SESSION);
-        let table = LeaseTable::new(term, joined.clone(), now_ns).with_earlier_sessions(&all);
+        let table = LeaseTable::new(term, joined.clone(), now_ns).with_earlier_sessions(&all, history);
         let mut new = LeaderState { locks: ShardLocks::new(all, displaced), searches, ..LeaderState::default() };
         for session in &joined {
             new.absences.admit(*session);

@@ -241,6 +241,11 @@ impl Replica {
                 return answer(waiter, MetaReply::Error(error.into()));
             }
         }
+        if let (Input::Mutate(mutation), Some(history)) = (&input, &self.history)
+            && history.is_needless_mark(mutation, millis(clock.nanos()))
+        {
+            return answer(waiter, MetaReply::Error(forebay_types::Errno::Exists.into()));
+        }
         let mut opens = self.served.opens();
         let prepared = read_lock(&self.served.shard).prepare(clock.wall(), placement, &mut opens, input);
         let entry = match prepared {
@@ -269,6 +274,12 @@ impl Replica {
                 answer(waiter, MetaReply::Error(MetaError::Busy));
             }
         }
+    }
+
+    /// Whether this leader expects an absent session to replay work.
+    pub fn awaits_replay(&self) -> bool {
+        let awaits = |history| self.served.leases.with(|it| it.leader_leases.table.awaits_replay(history));
+        self.history.as_ref().is_some_and(awaits)
     }
 
     /// Transfers leadership to another host. This voids the leader lease, so reads need a new confirmation and will not
@@ -372,6 +383,9 @@ impl Replica {
             // No read may run between applying the entry and revoking the leases.
             Some(_) => self.served.leases.apply(now_ns, &entry.input, || self.shard_mut().apply(at, &entry))?,
         };
+        if let Some(history) = self.history.as_mut().filter(|_| !matches!(reply, Some(MetaReply::Error(_)))) {
+            history.note_absences(&entry.input, millis(now_ns));
+        }
         // Without a reply, a transaction makes the change shortly.
         if let Some(history) = self.history.as_mut().filter(|_| !changed.is_empty() || reply.is_none()) {
             history.record(&read_lock(&self.served.shard), &entry.input, groups, millis(now_ns));
@@ -471,7 +485,8 @@ impl Replica {
         {
             *taken_over = true;
             todo.took_over = true;
-            self.served.leases.begin(raft_status.term, &self.served.shard, now_ns)?;
+            let history = self.history.get_or_insert_with(|| ChangeHistory::new(millis(now_ns)));
+            self.served.leases.begin(raft_status.term, (&self.served.shard, history), now_ns)?;
         }
         let ready = self.leading.and_then(|(term, taken_over)| taken_over.then_some(term));
         let leadership_changed = self.served.lead.get().ready != ready;

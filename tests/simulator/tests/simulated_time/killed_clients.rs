@@ -294,6 +294,33 @@ fn a_late_recovery_keeps_the_writes_and_locks_of_another_node() {
     });
 }
 
+#[test]
+fn a_late_recovery_merges_mapped_stores_to_alternate_bytes() {
+    crate::simulate(async || {
+        let world = Testbed::start(ONE_SHARD).await;
+        let other = world.mount("other").await;
+        let dir = directory(&other, b"dir").await;
+        let ino = make(&other, dir, "mapped", "....".repeat(1024).into()).await;
+        let pages = |before: &str, after: &str| (before.repeat(1024).into(), after.repeat(1024).into());
+        let client = Client::start(&world, async move |fs, _| {
+            fs.open(ROOT, ino, true, true).await.unwrap();
+            // This takes the lease. Each later record replaces the one before.
+            fs.write(ino, 0, "a".into()).await.unwrap();
+            for (before, after) in [("....", "a..."), ("a...", "a.a.")] {
+                fs.write_pages(ino, 0, pages(before, after), std::future::pending()).await.unwrap();
+            }
+        });
+        let client = client.kill_after(1, Duration::ZERO).await;
+        other.open(ROOT, ino, true, true).await.unwrap();
+        other.merge_pages(ino, 0, pages("....", ".b.b"), std::future::pending()).await.unwrap();
+        other.fsync(ino).await.unwrap();
+        assert!(read(&other, dir, "mapped").await == ".b.b".repeat(1024), "the killed client has stored nothing");
+        let losses = client.recover(&world).await;
+        assert!(losses.is_empty(), "{losses:?}");
+        assert!(read(&other, dir, "mapped").await == "abab".repeat(1024));
+    });
+}
+
 /// The other node's flags cut one write into more extents than a commit may have, so the shard refuses it.
 #[test]
 fn a_refused_commit_is_stored_in_pieces() {
@@ -406,7 +433,7 @@ fn new_files_keep_their_data_if_another_node_takes_their_names_or_directories() 
             redirect(fs, USER, (shared, "wide", 0o644), ">>", &"a".repeat(4000)).await;
         });
         let client = client.kill_after(1, Duration::ZERO).await;
-        // Only a leader that has not known the client's delegation splits the directory.
+        // The new leader has not known the client's delegation.
         let (host, _) = leader(&other, split.shard()).await;
         world.kill(host);
         world.restart(host).await;
@@ -417,7 +444,7 @@ fn new_files_keep_their_data_if_another_node_takes_their_names_or_directories() 
         for n in 0..40 {
             make(&other, split, &format!("b{n}"), "b".into()).await;
         }
-        until("the directory is split", TIMEOUT, async || other.is_spread(split).await.unwrap()).await;
+        assert!(!other.is_spread(split).await.unwrap());
 
         let losses = client.recover(&world).await;
         assert_eq!(losses.len(), 6, "{losses:?}");

@@ -180,7 +180,7 @@ fn failed_flush_counts_as_unsent_and_a_silent_reader_does_not() {
 
 #[test]
 fn new_leader_suspects_the_sessions_that_it_has_not_seen_flush() {
-    let mut table = LeaseTable::new(2, [A], 0).with_earlier_sessions(&[A, B]);
+    let mut table = LeaseTable::new(2, [A], 0).with_earlier_sessions(&[A, B], &crate::ChangeHistory::new(0));
     table.introduce(A, 1, &[], 0).unwrap();
     table.settle_unsent(LEASE_NS);
     assert!(poll(&mut table, A).is_empty());
@@ -188,4 +188,18 @@ fn new_leader_suspects_the_sessions_that_it_has_not_seen_flush() {
     let revoke = poll(&mut table, A)[0];
     table.give(A, (revoke.fs, revoke.ino), FLUSHED, revoke.number);
     assert_eq!(table.unsent(FS, Some(&[inode(0).1]), 3 * LEASE_NS), [B]);
+}
+
+#[test]
+fn later_leaders_know_what_a_session_that_has_left_may_replay() {
+    let (mut table, mut history) = (LeaseTable::new(1, [], 0), crate::ChangeHistory::new(0));
+    table.note_unsent(A, vec![inode(0)]);
+    for term in [2, 3] {
+        history.note_absences(&table.leave_of(A), 0);
+        table = LeaseTable::new(term, [], 0).with_earlier_sessions(&[A], &history);
+        assert_eq!([0, 1].map(|n| table.unsent(FS, Some(&[inode(n).1]), 0).len()), [1, 0]);
+    }
+    history.note_absences(&crate::Input::Join { session: A }, 0);
+    table = LeaseTable::new(4, [A], 0).with_earlier_sessions(&[A], &history);
+    assert_eq!(table.leave_of(A), crate::Input::Leave { session: A });
 }

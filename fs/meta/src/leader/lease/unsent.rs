@@ -11,12 +11,14 @@ use forebay_types::{Errno, FsId, InodeId, LeaseMode, SessionId, Timestamp};
 use forebay_wire::meta::{MutateOp, Mutation};
 
 use super::{Inode, LEASE_NS, LeaseTable, Nanos};
-use crate::{PADDED, RETURNING, Shard, ShardError};
+use crate::{ChangeHistory, Input, PADDED, RETURNING, Shard, ShardError};
 
 /// How long a session that has returned may take before it is asked to flush, if nobody waits for it.
 const ASK_AFTER_NS: Nanos = 30_000_000_000;
 /// The pause after a failed flush.
 const RETRY_NS: Nanos = 1_000_000_000;
+/// The most inodes that one log entry lists.
+const MAX_LOGGED: usize = 1 << 16;
 /// The revocation that asks for the flush. A session has only one filesystem, which a new leader does not know.
 pub(super) const REQUEST: Inode = (FsId(0), InodeId::FLUSH);
 
@@ -26,6 +28,8 @@ pub(super) struct Unsent {
     inodes: BTreeSet<Inode>,
     /// Whether it may be anything, because only an earlier leader knew its leases.
     is_unknown: bool,
+    /// Whether it may have missed changes under an earlier leader.
+    is_inherited: bool,
     /// The registration and the number of the unanswered request to flush.
     asked: Option<(u64, u64)>,
     failed_at: Option<Nanos>,
@@ -44,9 +48,23 @@ impl Unsent {
 impl LeaseTable {
     /// Notes the sessions that have used the shard under earlier leaders, and have not ended.
     #[must_use]
-    pub fn with_earlier_sessions(mut self, sessions: &[SessionId]) -> Self {
-        self.unsent.extend(sessions.iter().map(|session| (*session, Unsent { is_unknown: true, ..Unsent::default() })));
+    pub fn with_earlier_sessions(mut self, sessions: &[SessionId], history: &ChangeHistory) -> Self {
+        for session in sessions {
+            let known = history.unsent_of(*session);
+            let (inodes, is_unknown) = (known.unwrap_or_default().iter().copied().collect(), known.is_none());
+            self.unsent.insert(*session, Unsent { inodes, is_unknown, is_inherited: true, ..Unsent::default() });
+        }
         self
+    }
+
+    /// The input by which a session leaves, after its leases were taken.
+    pub fn leave_of(&self, session: SessionId) -> Input {
+        match self.unsent.get(&session) {
+            Some(unsent) if unsent.is_unknown || unsent.inodes.len() > MAX_LOGGED => Input::Leave { session },
+            known => {
+                Input::LeaveWith { session, unsent: known.into_iter().flat_map(|it| &it.inodes).copied().collect() }
+            }
+        }
     }
 
     /// The sessions that may have unsent changes to these inodes, or to any of `fs`. Those that can be reached are asked
@@ -65,9 +83,24 @@ impl LeaseTable {
         }
     }
 
-    /// Whether this leader has taken a lease on the inode from a session that may still replay its changes.
-    pub fn expects_replay(&self, inode: Inode) -> bool {
-        self.unsent.values().any(|unsent| unsent.inodes.contains(&inode))
+    /// Whether a session that is or was absent may still replay any changes.
+    pub fn awaits_replay(&self, history: &ChangeHistory) -> bool {
+        let is_away = |session: &SessionId| self.awaited.contains(session) || history.was_absent(*session);
+        self.unsent.iter().any(|(session, unsent)| !unsent.inodes.is_empty() || unsent.is_unknown && is_away(session))
+    }
+
+    /// Whether a session that has lost its leases may still replay changes of the inode.
+    pub fn expects_replay<K: Kv>(
+        &self,
+        shard: &Shard<K>,
+        inode: Inode,
+        (now, wall): (Nanos, Timestamp),
+    ) -> Result<bool, ShardError> {
+        // Only an inode that is older than this leadership can have had a lease that it does not know.
+        let led = Duration::from_nanos((now + LEASE_NS).saturating_sub(self.awaited_until));
+        let may_be_unknown = self.unsent.values().any(|unsent| unsent.is_unknown)
+            && shard.attr(inode.0, inode.1)?.is_some_and(|attr| attr.btime.plus(led) <= wall);
+        Ok(may_be_unknown || self.unsent.values().any(|unsent| unsent.inodes.contains(&inode)))
     }
 
     /// The error for a [`PADDED`] commit that is replayed or that a replay may follow, and for a needless [`RETURNING`] mark.
@@ -75,16 +108,12 @@ impl LeaseTable {
         &self,
         shard: &Shard<K>,
         Mutation { fs, id, cred, op, .. }: &Mutation,
-        (now, wall): (Nanos, Timestamp),
+        clocks: (Nanos, Timestamp),
     ) -> Result<Option<Errno>, ShardError> {
         let refusal = match *op {
             MutateOp::Replay(_) if *cred == PADDED => Some(Errno::Invalid),
             MutateOp::Commit { ino, .. } if *cred == PADDED => {
-                // Only a file that is older than this leadership can have had a lease that it does not know.
-                let led = Duration::from_nanos((now + LEASE_NS).saturating_sub(self.awaited_until));
-                let may_be_unknown = self.unsent.values().any(|unsent| unsent.is_unknown)
-                    && shard.attr(*fs, ino)?.is_some_and(|attr| attr.btime.plus(led) <= wall);
-                (may_be_unknown || self.expects_replay((*fs, ino))).then_some(Errno::Invalid)
+                self.expects_replay(shard, (*fs, ino), clocks)?.then_some(Errno::Invalid)
             }
             MutateOp::SetXattr { ino, .. } if *cred == RETURNING => {
                 self.missed.is_emptied((*fs, ino), id.session).then_some(Errno::Exists)
@@ -103,8 +132,7 @@ impl LeaseTable {
     pub(super) fn note_unsent(&mut self, session: SessionId, inodes: Vec<Inode>) {
         if !inodes.is_empty() {
             let unsent = self.unsent.entry(session).or_default();
-            // Otherwise it may have missed changes under an earlier leader.
-            if !unsent.is_unknown {
+            if !unsent.is_inherited {
                 inodes.iter().for_each(|inode| self.missed.begin(*inode, session));
             }
             unsent.inodes.extend(inodes);

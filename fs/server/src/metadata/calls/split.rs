@@ -44,9 +44,16 @@ impl Metadata {
     async fn begin_split(&self, shard: ShardId, fs: FsId, dir: InodeId) -> Result<(), MetaError> {
         let Some(served) = self.table.get(shard) else { return Ok(()) };
         // A replay cannot rename or remove entries that have moved to other shards.
-        let need_no_replay = || match served.leases.with(|it| it.leader_leases.table.expects_replay((fs, dir))) {
-            true => Err(MetaError::Busy),
-            false => Ok(()),
+        let need_no_replay = || {
+            served.leases.with(|it| {
+                let (table, now) = (&mut it.leader_leases.table, self.clock.nanos());
+                if !table.expects_replay(&read_lock(&served.shard), (fs, dir), (now, self.clock.wall()))? {
+                    return Ok(());
+                }
+                // This asks those that can be reached to flush.
+                table.unsent(fs, Some(&[dir]), now);
+                Err(MetaError::Busy)
+            })
         };
         need_no_replay()?;
         let claim = self.claim(&served, fs, Claimant::Shard, vec![dir]).await?;
