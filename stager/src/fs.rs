@@ -26,6 +26,8 @@ pub const CLONED_INPUTS: &str = "in+cow";
 pub const CLONED_OUTPUTS: &str = "copies";
 /// The directory in such a clone that stands for the view.
 pub const CLONED_VIEW: &str = "view";
+/// Lies beside that if the clone is a generation that may have half a save.
+pub(crate) const UNPROVEN_MARK: &str = "unproven";
 /// The cloned file or directory in a clone of release 0.3.0.
 pub const CLONE_ROOT: &str = "data";
 /// The directory of datasets, relative to a view's `in/<name>` symlink.
@@ -201,6 +203,9 @@ pub trait TreeFs: Send + Sync {
 
     /// Replaces the saves that are not whole with those of a generation, and removes the cut ones that this lacks.
     async fn mend(&self, from: Option<InodeId>, to: Placement<'_>, saves: &[Unfinished]) -> Result<(), FsError>;
+
+    /// Renames the tree `from` below the same base into place, which needs no space.
+    async fn move_tree(&self, from: &str, to: Placement<'_>) -> Result<(), FsError>;
 
     /// Waits for the silent nodes outside a job that may have closed files of its output in a workspace, or fails and names them.
     async fn await_closed_files(&self, view: &str, files: &OutputFiles) -> Result<(), FsError>;

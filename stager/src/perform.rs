@@ -170,6 +170,11 @@ impl Performer {
             }
             Action::Probe { uri, uid, gid, write, damaged, include, exclude } => {
                 let user = tier_user(uid, gid).await?;
+                if let Some(number) = damaged
+                    && let Err(problem) = Box::pin(self.mark_damaged(&uri, number, &user, &stop)).await
+                {
+                    tracing::debug!(uri, number, problem.text, "a generation has failed its check");
+                }
                 let (uri, warnings) = if write {
                     (uri, Vec::new())
                 } else {

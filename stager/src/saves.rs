@@ -1,8 +1,12 @@
 //! Finds the saves in a checkpoint's directory, and judges each of them.
 //!
-//! A save is found by the user's `marker=`, or else by [`FORMATS`]. The files of any other program are *plain*: they count
-//! only as a single file or as numbered steps, because a pause between two other files looks like the end of a save.
-//! Logs belong to no save. Only evidence makes a save *cut*, because a cut save is deleted.
+//! A save is found by the user's `marker=`, or else by [`FORMATS`]. The files of any other program are *plain*. Logs belong
+//! to no save. Plain files are never worse off than in a directory that is not judged:
+//!
+//! * One is deleted only if it is itself known to be cut. Its name or its size at most moves it aside.
+//! * Once the job has ended, they are published unless there is evidence against them.
+//! * While it runs, they need evidence for them, because a pause between two files looks like the end of a save.
+//! * A generation is *proven* only by a marker, a format or the job's word. No other displaces a proven one.
 
 mod steps;
 
@@ -126,6 +130,11 @@ impl Entry {
         (self.parent, self.name().split(|c: char| c.is_ascii_digit()).filter(|part| !part.is_empty()).collect())
     }
 
+    /// Whether its format shows it whole, and its writer has not ended in a way that casts doubt on that.
+    fn is_verified(&self) -> bool {
+        self.shown == Shown::End || (self.shown == Shown::Likely && self.doubt.is_none())
+    }
+
     fn flawed(&self) -> Option<String> {
         let path = &self.path;
         Some(match self.flaw? {
@@ -159,10 +168,8 @@ pub struct Context<'a> {
     pub now: Timestamp,
     /// When the job last asked for a generation. It then relies on getting that one back after half a save.
     pub asked_at: Option<Timestamp>,
-    /// When its newest generation was taken or restored.
-    pub published_at: Option<Timestamp>,
-    /// When the running attempt began, if a file has [`Doubt::Ended`].
-    pub started_at: Timestamp,
+    /// Whether there is a generation to go back to.
+    pub has_generation: bool,
     /// [`Verdict::only_file`] of the judgement before.
     pub only_file: Option<&'a OnlyFile>,
 }
@@ -170,11 +177,11 @@ pub struct Context<'a> {
 /// The ways in which a save can fall short, from the mildest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Defect {
-    /// Its writer has ended right after it, and may not have finished it. It is not published, and stays with a warning.
+    /// Its writer may not have finished it. It is not published, and stays with a warning.
     Interrupted,
     /// Nothing shows that it is whole. It is not published, and stays.
     Unproven,
-    /// It is probably cut. A generation's copy replaces it, if there is one.
+    /// It is probably cut. A requeue sets it aside, and puts a generation's copy in its place if it needs one.
     Doubtful,
     /// It is deleted.
     Cut,
@@ -206,6 +213,8 @@ pub struct Verdict {
     pub flawed: Vec<String>,
     /// Whether no marker and no format has been found.
     pub is_plain: bool,
+    /// Whether a generation of the whole saves is known to have no half one.
+    pub is_proven: bool,
     /// If there is one plain file: the first of its kind that was found alone.
     pub only_file: Option<OnlyFile>,
 }
@@ -233,6 +242,8 @@ enum Found {
     Marked(usize),
     /// It lacks that file.
     Unmarked,
+    /// It is only named like a save that has such a file.
+    Alike,
     /// It has no such file.
     Markless,
 }
@@ -244,16 +255,14 @@ pub fn judge(entries: &[Entry], context: Context<'_>) -> Verdict {
     entries.iter().enumerate().skip(1).for_each(|(at, entry)| children[entry.parent].push(at));
     let tree = Tree { entries, children, context };
     let saves = tree.saves();
-    if !saves.is_empty() {
-        return tree.each_save(&saves);
-    }
-    let mut verdict = tree.plain();
-    // Only names say which plain files belong together, so none is deleted for another one's flaw.
-    for save in verdict.unfinished.iter_mut().filter(|it| it.defect == Defect::Cut && !it.path.is_empty()) {
-        if entries.iter().any(|it| !it.is_directory && it.flaw.is_none() && name::within(&save.path, &it.path)) {
-            save.defect = Defect::Doubtful;
-        }
-    }
+    let mut verdict = if saves.is_empty() { tree.plain() } else { tree.each_save(&saves) };
+    let has_failed = |at: &usize| entries[*at].doubt == Some(Doubt::Failed) && !entries[*at].is_verified();
+    verdict.is_proven |= match context.occasion {
+        Occasion::Asked => true,
+        // A script can exit with 0 after its program has failed in a save.
+        Occasion::Success => verdict.unfinished.is_empty() && !verdict.whole.iter().any(has_failed),
+        Occasion::Periodic | Occasion::Ended => false,
+    };
     verdict
 }
 
@@ -301,6 +310,19 @@ impl Tree<'_> {
         if saves.len() > 1 && saves.values().all(|found| matches!(found, Found::Unmarked)) {
             saves.clear();
         }
+        // Each file of Lightning is a whole save, so two that share a number are another program's. Its own have `=` or `-v`.
+        let mut numbers = HashSet::new();
+        let shares_number = |it: &Entry| {
+            let number: String = it.name().matches(|c: char| c.is_ascii_digit()).collect();
+            !(number.is_empty()
+                || it.name().contains('=')
+                || it.name().contains("-v")
+                || numbers.insert((it.parent, number)))
+        };
+        let found = || saves.keys().map(|at| &self.entries[*at]);
+        if found().all(|it| !it.is_directory) && found().any(shares_number) {
+            saves.clear();
+        }
         // A newer directory that is named like a marked one is the next save, unless the program says that it has finished.
         if self.context.marker.is_some() || !self.is_vouched_for() {
             let mut newest = HashMap::<_, Timestamp>::new();
@@ -314,7 +336,8 @@ impl Tree<'_> {
                 // An older one may be another rank's part of the marked save.
                 if it.is_directory && it.is_numbered() && newest.get(&it.shape()).is_some_and(|time| it.mtime >= *time)
                 {
-                    saves.entry(at).or_insert(Found::Unmarked);
+                    let is_sure = self.context.marker.is_some() || it.name().starts_with("checkpoint-");
+                    saves.entry(at).or_insert(if is_sure { Found::Unmarked } else { Found::Alike });
                 }
             }
         }
@@ -374,6 +397,20 @@ impl Tree<'_> {
         let whole = saves.keys().filter(|save| !is_spoilt[**save]);
         verdict.whole = whole.flat_map(|save| &members[save]).copied().collect();
         let state: HashSet<usize> = self.state(0..entries.len(), None).into_iter().collect();
+        let is_checked = |at: &usize| !saves.contains_key(at) || entries[*at].is_verified();
+        verdict.is_proven = verdict.whole.iter().all(is_checked);
+        // The saves that were found may be only what an unknown program has started from.
+        if let Some(last) = verdict.whole.iter().map(|at| entries[*at].mtime).max()
+            && self.context.occasion == Occasion::Ended
+            && self.context.marker.is_none()
+        {
+            let is_later = |at: &usize| {
+                let is_marker = || saves.values().any(|it| matches!(it, Found::Marked(marker) if marker == at));
+                owners[*at].is_none() && entries[*at].flaw.is_none() && entries[*at].mtime > last && !is_marker()
+            };
+            verdict.is_proven &= !state.iter().any(is_later);
+            verdict.whole.extend(state.iter().copied().filter(is_later));
+        }
         let is_flawed = |(at, it): &(usize, &Entry)| {
             it.flaw == Some(Flaw::Short) || (it.flaw.is_some() && owners[*at].is_none() && state.contains(at))
         };
@@ -403,6 +440,7 @@ impl Tree<'_> {
         let (entries, top) = (self.entries, &self.entries[save]);
         let marker = match found {
             Found::Unmarked => return Some((Defect::Cut, format!("the save ./{} is unfinished", top.path))),
+            Found::Alike => return Some((Defect::Doubtful, format!("the save ./{} may be unfinished", top.path))),
             Found::Markless if top.doubt.is_some() && top.flaw.is_none() => {
                 let earlier = entries.iter().filter(|it| it.mtime < top.mtime && it.shape() == top.shape());
                 return self.doubt(top, earlier.max_by_key(|it| it.mtime).map(|it| it.size_bytes));
@@ -487,6 +525,7 @@ impl Tree<'_> {
             entries[at].is_rewritten_twice && files.iter().all(|other| *other == at || is_setting(&entries[*other]))
         };
         let only = files.iter().copied().find(is_only_save).filter(|_| !self.is_vouched_for() && files.len() > 1);
+        let only = only.or_else(|| self.replaced_alone(&files, &mut verdict));
         let has_settings = only.is_some();
         files.retain(|at| only.is_none_or(|only| *at == only));
         let mut doubt = None;
@@ -499,24 +538,29 @@ impl Tree<'_> {
             let newest = (mtime, (file.flaw.is_none() && file.doubt != Some(Doubt::Failed)).then_some(size_bytes));
             // A file that is overwritten in place keeps its size anyway.
             doubt = self.doubt(file, before_bytes.filter(|_| file.is_rewritten || btime != first.btime));
+            verdict.is_proven = file.is_verified() && (file.is_rewritten || btime != first.btime) && !has_settings;
             verdict.only_file = Some(OnlyFile { newest, before_bytes, ..first });
         }
-        let unproven = |reason: &str| Some((Defect::Unproven, reason.to_owned()));
-        let defect = match (self.context.marker, &files[..]) {
+        let Context { occasion, marker, asked_at, .. } = self.context;
+        let is_successor = |file: &Entry| verdict.only_file.as_ref().is_some_and(|first| first.btime != file.btime);
+        let is_saved_again = matches!(files[..], [only] if entries[only].is_rewritten || is_successor(&entries[only]));
+        let defect = match (marker, &files[..]) {
             (_, []) => None,
             (Some(marker), _) => Some((Defect::Doubtful, format!("its marker {marker} is missing"))),
-            // A script can exit with 0 after its program has failed in a save.
-            _ if self.context.occasion != Occasion::Asked && self.steps(&files, &mut verdict) => return verdict,
+            _ if occasion != Occasion::Asked && self.steps(&files, &mut verdict) => return verdict,
             (_, [only]) if entries[*only].flaw == Some(Flaw::Short) && !has_settings => {
                 flawed.map(|reason| (Defect::Cut, reason))
+            }
+            (_, [_, _, ..]) if occasion == Occasion::Ended && asked_at.is_none() => {
+                self.as_left(&mut files, &mut verdict)
             }
             _ if flawed.is_some() => flawed.map(|reason| (Defect::Doubtful, reason)),
             _ if doubt.is_some() => doubt,
             _ if self.is_vouched_for() || self.has_outlived_a_step(&files) => None,
-            (_, [only]) if self.is_whole_alone(&entries[*only], &verdict) => None,
-            (_, [_]) => unproven("its only file may be half of its first save: give marker="),
+            (_, [_]) if is_saved_again || occasion == Occasion::Ended => None,
+            (_, [_]) => Some((Defect::Unproven, "its only file may be half of its first save: give marker=".into())),
             _ => {
-                let is_old = |at: &usize| self.context.asked_at.is_some_and(|asked| entries[*at].mtime <= asked);
+                let is_old = |at: &usize| asked_at.is_some_and(|asked| entries[*at].mtime <= asked);
                 let is_mixed = files.iter().any(is_old) && !files.iter().all(is_old);
                 let reason = "nothing shows when a save of its several files is complete: give marker=".to_owned();
                 Some((if is_mixed { Defect::Doubtful } else { Defect::Unproven }, reason))
@@ -529,38 +573,91 @@ impl Tree<'_> {
         verdict
     }
 
+    /// The newest of several files, if it has been replaced while no other has changed. Notes it for the next judgement.
+    fn replaced_alone(&self, files: &[usize], verdict: &mut Verdict) -> Option<usize> {
+        let newest = *files.iter().max_by_key(|at| self.entries[**at].mtime)?;
+        let file = &self.entries[newest];
+        if files.len() < 2 || self.context.occasion != Occasion::Periodic {
+            return None;
+        }
+        let shape = file.path.replace(|c: char| c.is_ascii_digit(), "");
+        let is_alone_since = |first: &&OnlyFile| {
+            let is_setting =
+                |it: &Entry| it.mtime <= first.btime && it.shape() != file.shape() && Step::of(&it.path).is_none();
+            first.shape == shape && files.iter().all(|at| *at == newest || is_setting(&self.entries[*at]))
+        };
+        let first = self.context.only_file.filter(is_alone_since).cloned();
+        let first =
+            first.unwrap_or(OnlyFile { shape, btime: file.btime, newest: (file.mtime, None), before_bytes: None });
+        (verdict.only_file.insert(first).btime != file.btime).then_some(newest)
+    }
+
+    /// Takes the files of a job that has ended as they are. A bad one with a new number costs only itself or its step's
+    /// directory. Any other may have replaced a part of the only save, so it is the defect of all, if a generation is better.
+    fn as_left(&self, files: &mut Vec<usize>, verdict: &mut Verdict) -> Option<(Defect, String)> {
+        let bad = files.iter().map(|at| &self.entries[*at]).filter(|it| !self.is_kept_open(it, files));
+        let bad = bad.filter_map(|it| Some((it, self.evidence(it, None)?)));
+        // A digit alone, as in `model.h5`, makes no series.
+        let is_serial =
+            |it: &Entry| self.entries.iter().any(|other| other.path != it.path && other.shape() == it.shape());
+        let is_new = |it: &Entry| !it.is_rewritten && (Step::of(&it.path).is_some() || is_serial(it));
+        let (new, old): (Vec<_>, Vec<_>) = bad.partition(|(it, _)| is_new(it) || !self.context.has_generation);
+        if !old.is_empty() {
+            return old.into_iter().map(|(_, defect)| defect).max();
+        }
+        for (it, defect) in new {
+            self.withhold(Step::of(&it.path).map_or(&it.path[..], |step| step.top), defect, files, verdict);
+        }
+        None
+    }
+
+    /// Whether a file is one like a database, which stays open while the program finishes others, and is never emptied.
+    fn is_kept_open(&self, file: &Entry, files: &[usize]) -> bool {
+        let is_later = |it: &Entry| it.flaw.is_none() && it.mtime.secs > file.btime.secs + 1;
+        file.flaw == Some(Flaw::Abandoned)
+            && !file.is_rewritten
+            && Step::of(&file.path).is_none()
+            && files.iter().any(|at| is_later(&self.entries[*at]))
+    }
+
+    /// Refuses a numbered plain file or directory, and removes it from `files`.
+    fn withhold(&self, path: &str, (defect, reason): (Defect, String), files: &mut Vec<usize>, verdict: &mut Verdict) {
+        let own: Vec<_> = files.extract_if(.., |at| name::within(path, &self.entries[*at].path)).collect();
+        if let Some(first) = own.first().map(|at| &self.entries[*at]) {
+            let defect = if first.path == path && first.flaw == Some(Flaw::Short) { Defect::Cut } else { defect };
+            verdict.unfinished.push(Unfinished { path: path.to_owned(), defect, reason, is_in_place: false });
+        }
+    }
+
+    /// What speaks against a plain file itself.
+    fn evidence(&self, file: &Entry, before_bytes: Option<u64>) -> Option<(Defect, String)> {
+        file.flawed().map(|reason| (Defect::Doubtful, reason)).or_else(|| self.doubt(file, before_bytes))
+    }
+
     /// Judges a closed file that no marker follows. A program that dies in a save often closes its file.
     fn doubt(&self, file: &Entry, before_bytes: Option<u64>) -> Option<(Defect, String)> {
-        let (Context { occasion, now, asked_at, published_at, started_at, .. }, Entry { path, size_bytes, mtime, .. }) =
-            (self.context, file);
+        let (Context { occasion, now, asked_at, .. }, Entry { path, size_bytes, mtime, .. }) = (self.context, file);
         let is_asked = occasion == Occasion::Asked || asked_at.is_some_and(|asked| *mtime <= asked);
-        let (is_as_long, before_bytes) = (before_bytes == Some(*size_bytes), before_bytes.unwrap_or(0));
         // The sizes of compressed saves vary.
-        let is_small = *size_bytes < before_bytes - before_bytes / 16;
-        let is_verified =
-            file.shown == Shown::End || (file.shown == Shown::Likely && !(is_small && file.doubt.is_some()));
-        if is_verified || is_asked || is_as_long {
+        let is_small = before_bytes.is_some_and(|before| *size_bytes < before - before / 16);
+        let is_as_long = before_bytes == Some(*size_bytes);
+        if file.is_verified() || (file.shown == Shown::Likely && !is_small) || is_asked || is_as_long {
             return None;
         }
         let lacks_much = is_small && occasion == Occasion::Ended;
-        let alive_at = if occasion == Occasion::Periodic { Some(now) } else { published_at };
-        let is_young = alive_at.is_none_or(|alive| alive.secs - mtime.secs < SETTLED_S);
-        // The signal that ends a program ends its attempt too.
-        let has_lived_on =
-            occasion == Occasion::Success || (occasion == Occasion::Periodic && !is_young && *mtime > started_at);
-        if file.doubt.is_some_and(|doubt| doubt == Doubt::Failed || !has_lived_on) {
-            let reason = match file.shown {
-                Shown::Unended => format!("{path} may be cut short: it does not end as a pickle does"),
-                _ => {
-                    format!("{path} may be cut short: its writer has ended right after it (if it is whole, 'touch' it)")
-                }
-            };
-            return Some((if lacks_much { Defect::Doubtful } else { Defect::Interrupted }, reason));
-        }
-        // No node has marked it if its writer is still unwinding, or has read from a pipe whose other end has died.
-        let has_shrunk = lacks_much || (occasion == Occasion::Periodic && *size_bytes < before_bytes);
-        let reason = || format!("{path} has only {size_bytes} bytes, and the save before had {before_bytes}");
-        (is_young && has_shrunk).then(|| (if lacks_much { Defect::Doubtful } else { Defect::Unproven }, reason()))
+        let reason = match (file.doubt, occasion) {
+            (None, _) if lacks_much && asked_at.is_some() => "it has shrunk since the job asked for a generation",
+            (None, _) | (Some(Doubt::Ended), Occasion::Success) => return None,
+            // Many programs save in their handler for SIGTERM, or fail right after a save.
+            (_, Occasion::Ended) if !is_small && file.shown != Shown::Unended => return None,
+            (Some(Doubt::Ended), Occasion::Periodic) if !is_small && now.secs - mtime.secs >= SETTLED_S => return None,
+            _ if file.shown == Shown::Unended => "it lacks the end that its format has",
+            _ => "its writer has ended right after it (if it is whole, 'touch' it)",
+        };
+        Some((
+            if lacks_much { Defect::Doubtful } else { Defect::Interrupted },
+            format!("{path} may be cut short: {reason}"),
+        ))
     }
 
     /// Whether the files are one step's, and an entry beside it was removed after them. Programs remove older steps last.
@@ -570,14 +667,6 @@ impl Tree<'_> {
         let is_done = |at: &usize| entries[*at].mtime < removed && entries[*at].doubt.is_none();
         files.iter().all(|at| number(at).is_some() && number(at) == number(&files[0]) && is_done(at))
             && self.children[0].iter().all(|at| entries[*at].ctime < removed)
-    }
-
-    fn is_whole_alone(&self, file: &Entry, verdict: &Verdict) -> bool {
-        let is_old = self.context.now.secs - file.mtime.secs >= SETTLED_S;
-        // A step's directory is for several files.
-        let is_alone = Step::of(&file.path).is_none_or(|step| step.top == file.path);
-        let is_successor = verdict.only_file.as_ref().is_some_and(|first| first.btime != file.btime);
-        file.is_rewritten || is_successor || ((is_alone || is_old) && self.context.occasion == Occasion::Ended)
     }
 }
 

@@ -31,7 +31,7 @@ fn written(steps: &str) -> Vec<Entry> {
 fn judged(steps: &str, marker: Option<&str>, occasion: Occasion) -> String {
     let entries = written(steps);
     let now = entries.iter().map(|it| it.mtime).max().unwrap();
-    let verdict = judge(&entries, Context { occasion, marker, now, ..Context::default() });
+    let verdict = judge(&entries, Context { occasion, marker, now, has_generation: true, ..Context::default() });
     let whole: BTreeSet<_> = verdict.whole.iter().filter_map(|at| entries[*at].path.split('/').next()).collect();
     let mut words: Vec<String> = whole.into_iter().map(str::to_owned).collect();
     words.extend(verdict.unfinished.iter().map(|it| format!("{:?}:{}", it.defect, it.path)));
@@ -79,6 +79,8 @@ fn the_saves_of_known_trainers_are_judged_one_by_one() {
             (Ended, "__0_0.distcp __1_0.distcp .metadata __0_0.distcp", "Cut: stop"),
             (Success, "s1/mp_rank_00_model_states.pt latest best/mp_rank_00_model_states.pt", "best s1"),
             (Ended, "s1/__0_0.distcp s1/.metadata s2/__0_0.distcp", "s1 Cut:s2"),
+            (Ended, "s1/__0_0.distcp s1/.metadata s2/other", "s1 Doubtful:s2"),
+            (Ended, "config base.ckpt state", "base.ckpt state"),
             (
                 Ended,
                 "1/_CHECKPOINT_METADATA 1/default/d 2.orbax-checkpoint-tmp/_CHECKPOINT_METADATA",
@@ -114,7 +116,7 @@ fn a_users_marker_ends_a_save_and_logs_block_nothing() {
 }
 
 #[test]
-fn plain_files_count_only_if_something_shows_that_they_are_whole() {
+fn plain_files_need_evidence_only_while_their_job_runs() {
     use Occasion::{Asked, Ended, Periodic, Success};
     check(
         None,
@@ -127,27 +129,45 @@ fn plain_files_count_only_if_something_shows_that_they_are_whole() {
             (Periodic, "ckpt-0 ckpt-1 ckpt-0", "Unproven: stop"),
             (Periodic, "step-1/a step-1/b step-2/a", "step-1 Unproven:step-2"),
             (Ended, "step-1/a step-1/b step-2/a", "step-1 Doubtful:step-2"),
-            (Ended, "step-1/a step-1/b step-2/c", "step-1 Unproven:step-2"),
-            (Ended, "config step-1.pt step-2.pt step-3.pt<", "step-1.pt step-2.pt Cut:step-3.pt"),
-            (Ended, "step_1.csv step_2.csv step_3.csv!", "step_1.csv step_2.csv Cut:step_3.csv"),
-            (Ended, "model_1 model_2 model_3!", "model_1 model_2 Cut:model_3"),
-            (Ended, "model_2 model_1 model_3!", "Doubtful: stop"),
-            (Ended, "rank_1 rank_2 rank_3!", "Doubtful: stop"),
+            (Ended, "step-1/a step-1/b step-2/c", "step-1 step-2"),
+            (Ended, "config step-1.pt step-2.pt step-3.pt<", "config step-1.pt step-2.pt Cut:step-3.pt"),
+            (Ended, "step_1.csv step_2.csv step_3.csv!", "step_1.csv step_2.csv Doubtful:step_3.csv"),
+            (Ended, "model_1 model_2 model_3!", "model_1 model_2 Doubtful:model_3"),
+            (Periodic, "model_1 model_2 model_3", "Unproven: stop"),
+            (Ended, "rank_1 rank_2 rank_1 rank_2!", "Doubtful: stop"),
+            (
+                Ended,
+                "m_step1 m_step2 o_step2 m_step3 o_step3!",
+                "m_step1 m_step2 o_step2 Doubtful:m_step3 Doubtful:o_step3",
+            ),
+            (Ended, "o_step2 m_step3 o_step3!", "m_step3 o_step2 Doubtful:o_step3"),
+            (Periodic, "m_1.ckpt o_1.ckpt m_2.ckpt", "Unproven: stop"),
+            (Ended, "db last db+!", "db last"),
+            (Ended, "db step_1 step_2 db+!", "db step_1 step_2"),
+            (Ended, "last best last", "best last"),
+            (Ended, "config model.h5!", "Doubtful: stop"),
+            (Ended, "last best last!", "Doubtful: stop"),
+            (Ended, "step_1 step_2 last<", "step_1 step_2 Cut:last"),
+            (Ended, "step_1 step_2 best_step_2!", "step_1 step_2 Doubtful:best_step_2"),
+            (Ended, "step_1/a step_1/b<", "Doubtful:step_1 stop"),
+            (Ended, "m/step_1 o/step_1 m/step_2 o/step_2<", "m o Doubtful:m/step_2 Cut:o/step_2"),
+            (Periodic, "a/step_1 a/step_2 b/step_1", "a Unproven:b/step_1"),
+            (Periodic, "step_1/a step_1/b step_2/a step_1/c", "step_1 Unproven:step_2"),
             (Ended, "step_1_loss_3 step_2_loss_2", "step_1_loss_3 step_2_loss_2"),
             (Ended, "a/step_1 a/step_2 a/step_3 b/step_1 b/step_2", "a b"),
-            (Ended, "a/step_1 a/step_2 a/step_3 b/step_1!", "a Cut:b/step_1"),
-            (Ended, "a/step_1 a/step_2 b/step_1 b/step_2!", "a b Unproven:a/step_2 Cut:b/step_2"),
-            (Ended, "step_1.a step_1.b step_2.a step_2.b!", "step_1.a step_1.b Doubtful:step_2.a Cut:step_2.b"),
+            (Ended, "a/step_1 a/step_2 a/step_3 b/step_1!", "a Doubtful:b/step_1"),
+            (Ended, "a/step_1 a/step_2 b/step_1 b/step_2!", "a b Doubtful:b/step_2"),
+            (Ended, "step_1.a step_1.b step_2.a step_2.b!", "step_1.a step_1.b Doubtful:step_2.a Doubtful:step_2.b"),
             (Periodic, "config stderr~ model model model", "model"),
             (Periodic, "model other model model", "Unproven: stop"),
-            (Ended, "epoch0_step1 epoch0_step2!", "epoch0_step1 Cut:epoch0_step2"),
+            (Ended, "epoch0_step1 epoch0_step2!", "epoch0_step1 Doubtful:epoch0_step2"),
             (Ended, "model model.tmp!", "model without:model.tmp"),
-            (Ended, "step_3/model", "Unproven: stop"),
+            (Ended, "step_3/model", "step_3"),
             (Ended, "model!", "Doubtful: stop"),
             (Ended, "model.pt<", "Cut: stop"),
             (Ended, "checkpoint-1/training_args.bin checkpoint-2/training_args.bin", "checkpoint-1 checkpoint-2"),
-            (Success, "step_1/a step_2/a step_3/a!", "step_1 step_2 Cut:step_3"),
-            (Success, "step_1/a step_1/b step_2/a", "step_1 Unproven:step_2"),
+            (Success, "step_1/a step_2/a step_3/a!", "step_1 step_2 Doubtful:step_3"),
+            (Success, "step_1/a step_1/b step_2/a", "step_1 step_2"),
             (Success, "step_1/a step_2/a step_2/b step_3/a", "step_1 step_2 step_3"),
             (Success, "step_1_loss_3 step_2_loss_2", "step_1_loss_3 step_2_loss_2"),
             (Success, "step_1 best_step_1 step_2", "best_step_1 step_1 step_2"),
@@ -165,12 +185,45 @@ fn no_sound_plain_file_is_deleted_or_left_out_in_silence() {
         let steps = format!("{a} {b} {c}{}", ["", "!", "<"][code % 3]);
         let entries = written(&steps);
         let verdict = judge(&entries, Context { occasion: Occasion::Ended, ..Context::default() });
-        let is_silent = verdict.whole.is_empty() && verdict.unfinished.is_empty();
-        for file in entries.iter().filter(|it| !it.is_directory && it.flaw.is_none()) {
-            let is_deleted = |it: &Unfinished| it.defect == Defect::Cut && name::within(&it.path, &file.path);
-            assert!(!is_silent && !verdict.unfinished.iter().any(is_deleted), "{steps}: {}", file.path);
+        for file in entries.iter().filter(|it| !it.is_directory && it.flaw != Some(Flaw::Short)) {
+            let refused = verdict.unfinished.iter().find(|it| name::within(&it.path, &file.path));
+            let is_whole = verdict.whole.iter().any(|at| entries[*at].path == file.path);
+            assert!(refused.map_or(is_whole, |it| it.defect != Defect::Cut), "{steps}: {}", file.path);
         }
     }
+}
+
+#[test]
+fn only_a_marker_a_format_or_the_job_proves_a_generation() {
+    use Occasion::{Asked, Ended, Periodic, Success};
+    let cases = [
+        (Asked, "a b", Shown::Nothing, true),
+        (Success, "a b", Shown::Nothing, true),
+        (Success, "step_1 step_2!", Shown::Nothing, false),
+        (Ended, "a b a b", Shown::End, false),
+        (Ended, "a", Shown::End, false),
+        (Periodic, "a a", Shown::End, true),
+        (Periodic, "a a", Shown::Nothing, false),
+        (Periodic, "step_1 step_2", Shown::End, false),
+        (Ended, "last.ckpt", Shown::End, true),
+        (Ended, "last.ckpt", Shown::Nothing, false),
+        (Ended, "base.ckpt state", Shown::End, false),
+        (Ended, "checkpoint-1/trainer_state.json checkpoint-2/a", Shown::Nothing, true),
+    ];
+    for (occasion, steps, shown, is_proven) in cases {
+        let entries: Vec<_> = written(steps).into_iter().map(|it| Entry { shown, ..it }).collect();
+        assert_eq!(
+            judge(&entries, Context { occasion, ..Context::default() }).is_proven,
+            is_proven,
+            "{steps} {shown:?}"
+        );
+    }
+}
+
+#[test]
+fn without_a_generation_a_bad_file_costs_only_itself() {
+    let verdict = judge(&written("last best last best!"), Context { occasion: Occasion::Ended, ..Context::default() });
+    assert_eq!((verdict.hindrance(Occasion::Ended), &verdict.whole[..]), (None, &[1][..]));
 }
 
 #[test]
@@ -195,8 +248,17 @@ fn a_job_that_has_asked_for_a_generation_gets_it_back_after_half_a_save() {
 fn an_only_file_counts_once_it_has_replaced_another() {
     let mut only_file = None;
     // Each log shifts the time at which the file is created.
-    let history =
-        [("m-1", false), ("m-1", false), ("log m-2", true), ("log m-2", true), ("m-2 b", false), ("log m-3", false)];
+    let history = [
+        ("m-1", false),
+        ("m-1", false),
+        ("log m-2", true),
+        ("log m-2", true),
+        ("m-2 b", false),
+        ("log m-3", false),
+        ("args last", false),
+        ("args log last", true),
+        ("log log log args last", false),
+    ];
     for (steps, is_whole) in history {
         let context = Context { occasion: Occasion::Periodic, only_file: only_file.as_ref(), ..Context::default() };
         let verdict = judge(&written(steps), context);
@@ -207,14 +269,16 @@ fn an_only_file_counts_once_it_has_replaced_another() {
 
 #[test]
 fn a_save_whose_writer_may_have_unwound_needs_other_evidence() {
-    use Defect::{Doubtful, Interrupted, Unproven};
+    use Defect::{Doubtful, Interrupted};
     use Occasion::{Asked, Ended, Periodic, Success};
     use Shown::{End, Likely, Nothing};
     let (failed, ended) = (Some(Doubt::Failed), Some(Doubt::Ended));
     let cases = [
         (Ended, failed, 1_000, Nothing, 100, Some(Doubtful)),
-        (Ended, failed, 99_999, Nothing, 0, Some(Interrupted)),
-        (Ended, ended, 100_001, Nothing, 0, Some(Interrupted)),
+        (Ended, failed, 99_999, Nothing, 0, None),
+        (Ended, failed, 99_999, Shown::Unended, 0, Some(Interrupted)),
+        (Ended, ended, 99_999, Nothing, 0, None),
+        (Ended, ended, 1_000, Nothing, 0, Some(Doubtful)),
         (Periodic, failed, 1_000, Nothing, 100, Some(Interrupted)),
         (Success, failed, 1_000, Nothing, 0, Some(Interrupted)),
         (Success, ended, 1_000, Nothing, 0, None),
@@ -225,12 +289,8 @@ fn a_save_whose_writer_may_have_unwound_needs_other_evidence() {
         (Asked, failed, 1_000, Nothing, 0, None),
         (Ended, failed, 1_000, End, 0, None),
         (Ended, failed, 100_000, Nothing, 0, None),
-        (Ended, None, 1_000, Nothing, 100, Some(Doubtful)),
-        (Ended, None, 1_000, End, 0, None),
-        (Ended, None, 99_990, Nothing, 0, None),
-        (Periodic, None, 99_999, Nothing, 30, Some(Unproven)),
-        (Periodic, None, 1_000, Nothing, 100, None),
-        (Success, None, 1_000, Nothing, 0, None),
+        (Ended, None, 1_000, Nothing, 100, None),
+        (Periodic, ended, 1_000, Nothing, 100, Some(Interrupted)),
     ];
     for (first, both) in [("state", "state state"), ("step-1", "step-1 step-2"), ("1.ckpt", "1.ckpt 2.ckpt")] {
         let sized =
@@ -245,7 +305,6 @@ fn a_save_whose_writer_may_have_unwound_needs_other_evidence() {
             let only_file = judge(&entries, context).only_file;
             entries[last].doubt = doubt;
             let verdict = judge(&entries, Context { only_file: only_file.as_ref(), ..context });
-            let defect = defect.filter(|_| doubt.is_some() || first != "1.ckpt");
             assert_eq!(verdict.unfinished.first().map(|it| it.defect), defect, "{both} {case:?}");
         }
     }

@@ -1,7 +1,7 @@
 //! Saves, lists, verifies and deletes the generations of a checkpoint.
 //!
 //! A generation is an ordinary [export](crate::export) to a prefix of its own, which its marker publishes. It shares no
-//! object with another, so each can be read, copied and deleted alone.
+//! object with another, so each can be read, copied and deleted alone. Only a proven generation displaces a proven one.
 
 mod stored;
 
@@ -12,14 +12,15 @@ use bytes::Bytes;
 use forebay_client::Filesystem;
 use forebay_object::file::Entry;
 use forebay_object::{PutMode, Tier};
+use forebay_tier::export::{SIZE_NOISE_BYTES, is_log};
 use forebay_tier::exports::{MANIFEST, MARKER};
-use forebay_tier::manifest::{FileEntry, Manifest};
+use forebay_tier::manifest::{FileEntry, GENERATION_LABEL, Manifest, UNPROVEN};
 use forebay_tier::name;
 use forebay_types::{Cred, Errno, InodeId};
 use forebay_wire::tier::{Conflict, Delivery, Generation, Staging, TierError, TierUser};
 use futures::{FutureExt, StreamExt, stream};
 
-use self::stored::{DAMAGED, LABEL, Step, Stored};
+use self::stored::{DAMAGED, Step, Stored};
 use crate::evict::OwnSession;
 use crate::export::source::{Item, Source};
 use crate::export::upload::current_digest;
@@ -47,7 +48,7 @@ pub(crate) async fn list(
     Ok(all.into_iter().filter(|it| it.is_published).map(|it| it.summary).collect())
 }
 
-/// Publishes a generation, and then deletes all but `keep` whole ones. The delivery's marker is the program's own.
+/// Publishes a generation, and then deletes those that `keep` newer ones displace. The delivery's marker is the program's own.
 pub(crate) async fn save(work: &Work, delivery: Delivery, keep: u32) -> Result<(), TierError> {
     let Delivery { path, prefix, as_user, .. } = &delivery.clone();
     let (source, mut to) = export::open(work, delivery, Series::Single).await?;
@@ -70,13 +71,17 @@ pub(crate) async fn save(work: &Work, delivery: Delivery, keep: u32) -> Result<(
             let reason = "is that of the last generation, or has become empty".into();
             return Err(TierError::NotCopyable { path: to.marker, reason });
         }
+        // A program that catches an error in its save can still report a success.
+        if !to.label.ends_with(UNPROVEN) && has_shrunk(&found, newest) {
+            to.label += UNPROVEN;
+        }
         to.series =
             Series::Generation(prefix.clone(), newest.files.iter().map(|it| (it.path.clone(), it.clone())).collect());
     }
     // An earlier run of this task may have begun the last one.
     let number = all.first().map_or(1, |last| last.summary.number.saturating_add((last.summary.id != to.id).into()));
     (to.prefix, to.conflict, to.tag) = (Generation::prefix(prefix, number), Conflict::Version, String::new());
-    (to.label, to.manifest, to.marker) = (format!("{LABEL}{}", to.label), MANIFEST.into(), MARKER.into());
+    (to.label, to.manifest, to.marker) = (format!("{GENERATION_LABEL}{}", to.label), MANIFEST.into(), MARKER.into());
     export::export(work, &source, path, &to).await?;
     if work.task.has_failures() {
         return Ok(());
@@ -88,12 +93,14 @@ pub(crate) async fn save(work: &Work, delivery: Delivery, keep: u32) -> Result<(
             reason: "a listing lacks some of its objects".into(),
         });
     }
-    let mut kept = 1;
-    for old in all.iter().filter(|it| it.is_own && it.summary.number < number) {
-        if kept < keep && (old.is_published || old.has_all_files()) {
-            kept += u32::from(old.is_whole());
-        } else {
-            delete(work, tier, &to, old).await?;
+    let (mut newer, mut proven) = (0, 0);
+    for it in all.iter().filter(|it| it.is_own && it.summary.number <= number) {
+        // The one beyond `keep` may have the last whole save.
+        if proven < keep && (it.is_proven() || newer <= keep) && (it.is_published || it.has_all_files()) {
+            newer += u32::from(it.is_whole());
+            proven += u32::from(it.is_whole() && it.is_proven());
+        } else if it.summary.number < number {
+            delete(work, tier, &to, it).await?;
         }
     }
     Ok(())
@@ -108,6 +115,16 @@ async fn entries(source: &Source<'_>) -> Result<Vec<(String, Item)>, TierError> 
         })
         .await?;
     Ok(std::mem::take(&mut *lock(&found)))
+}
+
+fn has_shrunk(found: &[(String, Item)], old: &Manifest) -> bool {
+    let sizes: HashMap<&String, u64> = old.files.iter().map(|it| (&it.path, it.size)).collect();
+    found.iter().any(|(path, item)| match (item, sizes.get(path)) {
+        (Item::File(attr, _), Some(before)) => {
+            before.saturating_sub(attr.size) > SIZE_NOISE_BYTES.max(before / 16) && !is_log(path)
+        }
+        _ => false,
+    })
 }
 
 /// Whether the program has not finished a save since a generation: its marker is the old one, or has lost its contents.

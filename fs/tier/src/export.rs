@@ -7,6 +7,8 @@ use crate::name;
 
 /// Objects up to this size, in bytes, are read back for verification after the upload.
 pub const READ_BACK_MAX_BYTES: u64 = 8 << 20;
+/// The sizes of whole saves differ by a few digits.
+pub const SIZE_NOISE_BYTES: u64 = 64;
 
 /// Suffix for a result that has the same name as the export's manifest or marker.
 const SET_ASIDE: &str = ".earlier";

@@ -11,7 +11,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use forebay_types::Timestamp;
 
 use crate::hashes::TEXT_MAX_BYTES;
-use crate::manifest::{Attributes, Author, FileEntry, Manifest, Marker, Reader, Record, SymlinkEntry};
+use crate::manifest::{
+    Attributes, Author, FileEntry, GENERATION_LABEL, Manifest, Marker, Reader, Record, SymlinkEntry,
+};
 use crate::{link, name};
 
 /// Name of an export's manifest, unless another export has taken it.
@@ -148,7 +150,8 @@ impl Leftover {
 struct Scope {
     /// The owner that an object must have for the entry to apply.
     owner: Option<u32>,
-    /// Whether the manifest is in a copy of the directory that it was written to.
+    /// Whether another ETag is no sign of an edit: the manifest is in a copy of the directory that it was written to, or is
+    /// that of a generation, which never changes.
     is_copy: bool,
 }
 
@@ -253,7 +256,8 @@ fn is_valid(time: Timestamp) -> bool {
 impl Exports {
     /// Adds what a manifest says about the entries that exist, for those with this `owner` or else for all.
     fn add_records(&mut self, loaded: &mut Loading, manifest: &Manifest, owner: Option<u32>) {
-        let scope = Scope { owner, is_copy: !manifest.place.is_empty() && manifest.place != loaded.place };
+        let has_moved = !manifest.place.is_empty() && manifest.place != loaded.place;
+        let scope = Scope { owner, is_copy: has_moved || manifest.label.starts_with(GENERATION_LABEL) };
         let (listed_at, directory) = (loaded.written_at, hash(name::split(&loaded.key).0));
         for &(id, mtime, size_bytes) in &loaded.earlier {
             self.earlier.insert(id.0, Leftover { id, mtime, size_bytes, listed_at, directory, scope });

@@ -19,6 +19,10 @@ pub const VERSION: u32 = 1;
 pub const ABANDONED_AFTER_SECS: u64 = 600;
 /// Maximum size of a manifest that is read back, in bytes.
 pub const READ_MAX_BYTES: u64 = 256 << 20;
+/// The start of the label of every generation of a checkpoint. Nothing without it is restored or deleted.
+pub const GENERATION_LABEL: &str = "checkpoint of ";
+/// Ends the label of a generation that may have half a save.
+pub const UNPROVEN: &str = ", unproven";
 /// The most text that the hashes of blocks add to a manifest.
 const BLOCKS_MAX_BYTES: usize = 16 << 20;
 

@@ -10,8 +10,8 @@ use serde::de::IgnoredAny;
 pub const TAIL_BYTES: u32 = 256 << 10;
 /// The names that are read even if nothing has cast doubt on the file, and how much of its end.
 const SUFFIXES: [(&[&str], u32); 2] = [
-    (&[".ckpt", ".pt", ".pth", ".pt.tar", ".pth.tar", ".npz", ".safetensors"], TAIL_BYTES),
-    (&[".npy", ".pkl", ".pickle"], 4096),
+    (&[".ckpt", ".pt", ".pth", ".pt.tar", ".pth.tar", ".npz", ".keras", ".safetensors"], TAIL_BYTES),
+    (&[".npy", ".pkl", ".pickle", ".h5", ".hdf5"], 4096),
 ];
 
 /// How much of a file's end is needed, if its name is that of a save.
@@ -27,7 +27,7 @@ pub enum Shown {
     Nothing,
     /// It ends too early.
     Cut,
-    /// It lacks its end, unless its program has put other data behind that.
+    /// It lacks its end, unless its program has put other data behind that or can repair it.
     Unended,
     /// It ends where it should, but its program may have set the length first, or have had more to add.
     Likely,
@@ -47,7 +47,7 @@ pub struct Sample<'a> {
 }
 
 /// Each returns `None` for a file of another format.
-const FORMATS: [fn(Sample<'_>) -> Option<Shown>; 5] = [torch::judge, safetensors, npy, pickle, json];
+const FORMATS: [fn(Sample<'_>) -> Option<Shown>; 6] = [torch::judge, safetensors, npy, hdf5, pickle, json];
 
 /// How much of a file's start is needed, given its end.
 pub fn head_bytes(tail: &[u8]) -> u32 {
@@ -79,16 +79,40 @@ fn safetensors(file: Sample<'_>) -> Option<Shown> {
     file.against(data_bytes.checked_add(8 + header_bytes as u64)?)
 }
 
-/// One line such as `{'descr': '<f4', 'fortran_order': False, 'shape': (2, 3), }`, and then the numbers.
+/// One line such as `{'descr': '<f4', 'fortran_order': False, 'shape': (2, 3), }`, and then the numbers or a pickle.
 fn npy(file: Sample<'_>) -> Option<Shown> {
     let (length, rest) = file.head.strip_prefix(b"\x93NUMPY\x01\x00")?.split_first_chunk()?;
-    let header = str::from_utf8(rest.get(..u16::from_le_bytes(*length).into())?).ok()?;
+    let (header, data) = rest.split_at_checked(u16::from_le_bytes(*length).into())?;
+    let header = str::from_utf8(header).ok()?;
+    if header.contains("'|O'") {
+        return if file.size_bytes == 10 + header.len() as u64 {
+            Some(Shown::Cut)
+        } else {
+            pickle(Sample { head: data, ..file })
+        };
+    }
     let kind = header.split_once("'descr': '")?.1.split('\'').next()?.get(1..)?;
     let item_bytes: u64 = kind.strip_prefix(['b', 'i', 'u', 'f', 'c'])?.parse().ok()?;
     let shape = header.split_once("'shape': (")?.1.split(')').next()?;
     let mut sides = shape.split_terminator(',').map(|side| side.trim().parse().ok());
     let data_bytes = sides.try_fold(item_bytes, |bytes, side| bytes.checked_mul(side?))?;
     file.against(data_bytes.checked_add(10 + header.len() as u64)?)
+}
+
+/// The superblock has the addresses of the base, of the end, and of any driver that spreads the data over several files.
+fn hdf5(file: Sample<'_>) -> Option<Shown> {
+    let block = file.head.strip_prefix(b"\x89HDF\r\n\x1a\n")?;
+    let address = |at: usize| Some(u64::from_le_bytes(*file.head.get(at..)?.first_chunk()?));
+    let (base, driver) = match block {
+        [0, _, _, _, _, 8, ..] => (24, 48),
+        [2 | 3, 8, ..] => (12, 20),
+        _ => return None,
+    };
+    if (address(base)?, address(driver)?) != (0, u64::MAX) {
+        return None;
+    }
+    // The library refuses a shorter file, but most of its datasets may be intact.
+    file.against(address(base + 16)?).map(|shown| if shown == Shown::Cut { Shown::Unended } else { shown })
 }
 
 /// The opcodes `PROTO` and `STOP`.

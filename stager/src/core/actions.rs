@@ -164,20 +164,21 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         }
         line => format!("{} out {}", record.key, line.flatten().unwrap_or(index)),
     };
-    // No marker proves the save of a program that has died, so it must not displace the last good one.
-    let is_unproven = record.rest(output).is_some_and(|rest| rest.occasion == Occasion::Ended && rest.marker.is_none());
     // A program that has succeeded may have added results since its last marker.
     let (marker, last_of) = match record.rest(output) {
         Some(rest) if matches!(rest.occasion, Occasion::Success | Occasion::Ended) => {
             let marker = rest.marker.clone().filter(|_| rest.occasion == Occasion::Ended);
-            (marker, record.restore(output).map(|of| Restore { rest, ..of }))
+            // A generation that the job has asked for may still be in flight, and is not its last.
+            let is_last = output.copy.as_ref().is_none_or(|copy| copy.token.is_empty());
+            (marker, record.restore(output).filter(|_| is_last).map(|of| Restore { rest, ..of }))
         }
         rest => (rest.and_then(|rest| rest.marker), None),
     };
     let meets_copy =
         record.outputs.iter().any(|it| it.copy.is_some() && super::datasets::overlap(&it.uri, &output.uri));
-    // By this the mover knows that a file which may be cut must not replace its copy.
-    let has_failed = meets_copy && output.copy.is_none() && record.stage_out.failed_round == Some(record.round);
+    // By this the mover knows that a file which may be cut must not replace its copy, or an earlier job's result.
+    let replaces = meets_copy || output.conflict == Conflict::Overwrite;
+    let has_failed = replaces && output.copy.is_none() && record.stage_out.failed_round == Some(record.round);
     let outcome = if has_failed { ", unsuccessful" } else { "" };
     Some(Work::Export(Box::new(Export {
         files: files_of(record, output, policy),
@@ -190,7 +191,7 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         id,
         tag: format!("job-{job}"),
         meets_copy,
-        keep: output.checkpoint.as_ref().map(|it| it.keep.saturating_add(is_unproven.into())),
+        keep: output.checkpoint.as_ref().map(|it| it.keep),
         last_of,
     })))
 }

@@ -42,6 +42,8 @@ pub struct Rest {
     pub uri: String,
     /// Whether the job has asked for a generation before.
     pub has_asked: bool,
+    /// Whether the job has started from saves, or has published any.
+    pub has_generation: bool,
     /// Whether files may be open and change all the same, as an output's logs do. The export then judges each of them.
     pub allows_open_files: bool,
     /// The patterns of the file that a save ends with.

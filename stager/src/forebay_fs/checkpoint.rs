@@ -5,17 +5,16 @@ use std::collections::{BTreeSet, HashSet};
 
 use forebay_client::{ClientError, wall_clock};
 use forebay_control::view::JOBS;
-use forebay_tier::export::Doubt;
 use forebay_tier::import::Selection;
 use forebay_tier::name;
-use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, Timestamp};
+use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::XattrWhen;
 use forebay_wire::tier::{TierError, TierUser};
 use tokio::time::Instant;
 
 use super::ROOT;
 use super::calls::Calls;
-use super::rest::{QUIET, marks_directory};
+use super::rest::QUIET;
 use super::survey::Survey;
 use super::trees::cred_of;
 use crate::core::{CHECKPOINTS, Occasion, OutputFiles, Rest, Restore, place_name};
@@ -40,7 +39,7 @@ struct Subject<'a> {
 
 impl Subject<'_> {
     async fn judge(&self) -> Result<(Survey, Verdict), ClientError> {
-        let (fs, Rest { occasion, marker, has_asked, .. }) = (&self.calls.fs, self.rest);
+        let (fs, Rest { occasion, marker, has_asked, has_generation, .. }) = (&self.calls.fs, self.rest);
         let mut survey = Survey::of(
             fs,
             &self.user,
@@ -51,13 +50,7 @@ impl Subject<'_> {
         .await?;
         survey.inspect(fs).await?;
         marker.iter().for_each(|marker| survey.add_markers(marker));
-        let published_at = self.hot.map(|hot| hot.btime);
-        let asked_at = published_at.filter(|_| *has_asked);
-        let mut started_at = Timestamp::default();
-        if survey.entries.iter().any(|it| it.doubt == Some(Doubt::Ended)) {
-            let view = fs.parent_of(fs.parent_of(self.clones).await?).await?;
-            started_at = marks_directory(fs, view, &self.rest.marks).await?.map_or(started_at, |dir| dir.btime);
-        }
+        let asked_at = self.hot.map(|hot| hot.btime).filter(|_| *has_asked);
         let key = format!("trusted.forebay-only-{}", place_name(&self.rest.uri));
         let known: Option<OnlyFile> = match fs.getxattr(&ROOT, self.clones, key.as_bytes()).await {
             Err(ClientError::Posix(Errno::NoData)) => None,
@@ -66,7 +59,14 @@ impl Subject<'_> {
         let (marker, only_file) = (marker.as_deref(), known.as_ref());
         let verdict = judge(
             &survey.entries,
-            Context { occasion: *occasion, marker, now: wall_clock(), asked_at, published_at, started_at, only_file },
+            Context {
+                occasion: *occasion,
+                marker,
+                now: wall_clock(),
+                asked_at,
+                has_generation: *has_generation,
+                only_file,
+            },
         );
         if verdict.only_file != known {
             let json = serde_json::to_vec(&verdict.only_file).unwrap_or_default();
@@ -123,6 +123,10 @@ impl<'a> Plan<'a> {
             return Err(TierError::NoOutput { path: format!("{what} in {}", files.path.replacen('/', ":", 1)) }.into());
         }
         Ok(Ok(Self { subject, survey, verdict, since: Instant::now() }))
+    }
+
+    pub fn is_proven(&self) -> bool {
+        self.verdict.is_proven
     }
 
     pub fn left_out(&self) -> HashSet<String> {

@@ -24,7 +24,7 @@ use super::ROOT;
 use super::calls::{Calls, dataset_path};
 use super::checkpoint::Plan;
 use crate::core::{CloneSource, Occasion, OutputFiles, Rest};
-use crate::fs::{CLONED_INPUTS, CLONED_OUTPUTS, CLONED_VIEW};
+use crate::fs::{CLONED_INPUTS, CLONED_OUTPUTS, CLONED_VIEW, UNPROVEN_MARK};
 
 /// On a cloned input: the id of its dataset.
 const DATASET_XATTR: &[u8] = b"trusted.forebay-dataset";
@@ -126,7 +126,7 @@ async fn attempt(
             let mut cloner = Cloner::of_output(fs, user, roots, Selection::parse(&files.include, &files.exclude)?);
             cloner.output.clone_from(files);
             cloner.marks_open_files = rest.as_ref().is_some_and(|rest| rest.allows_open_files);
-            match output((calls, clones), &mut cloner, (top, job_view, marks), files, rest.as_ref()).await {
+            match output((calls, clones, dir), &mut cloner, (top, job_view, marks), files, rest.as_ref()).await {
                 Ok(Ok(())) => fs.rename(&ROOT, at, (clones, name.as_bytes()), RenameHow::NoReplace).await.map(Ok),
                 failed => calls.remove_tree(clones, &unfinished).await.and(failed),
             }
@@ -135,7 +135,7 @@ async fn attempt(
 }
 
 async fn output(
-    (calls, clones): (&Calls, InodeId),
+    (calls, clones, dir): (&Calls, InodeId, InodeId),
     cloner: &mut Cloner<'_>,
     (view, job_view, marks): (InodeId, InodeId, &str),
     files: &OutputFiles,
@@ -192,10 +192,13 @@ async fn output(
     {
         return Ok(Err(reason));
     }
-    if let Some(plan) = plan
-        && !plan.holds().await?
-    {
-        return Ok(Err(format!("{named} has changed while it was cloned")));
+    if let Some(plan) = plan {
+        if !plan.holds().await? {
+            return Ok(Err(format!("{named} has changed while it was cloned")));
+        }
+        if !plan.is_proven() {
+            calls.fs.mkdir(&ROOT, dir, UNPROVEN_MARK.as_bytes(), 0o700).await?;
+        }
     }
     cloned.map(Ok)
 }

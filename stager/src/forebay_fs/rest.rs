@@ -66,21 +66,13 @@ pub(super) async fn evidence(
     Ok((doubt, Sample { head: &head, tail: &tail, size_bytes: file.size }.judge()))
 }
 
-/// The directory with the marks of an attempt, which is as old as the attempt.
-pub(super) async fn marks_directory(fs: &Filesystem, view: InodeId, marks: &str) -> Result<Option<Attr>, ClientError> {
-    let mut dir = None::<Attr>;
-    for name in [CONTROL, "nodes", marks] {
-        dir = unless_gone(fs.lookup(&ROOT, dir.map_or(view, |dir| dir.ino), name.as_bytes()).await)?;
-        if dir.is_none() {
-            break;
-        }
-    }
-    Ok(dir)
-}
-
 /// The marks of an attempt, each with its node.
 async fn marks_of(fs: &Filesystem, view: InodeId, marks: &str) -> Result<Vec<(String, String)>, ClientError> {
-    let Some(Attr { ino: dir, .. }) = marks_directory(fs, view, marks).await? else { return Ok(Vec::new()) };
+    let mut dir = view;
+    for name in [CONTROL, "nodes", marks] {
+        let Some(found) = unless_gone(fs.lookup(&ROOT, dir, name.as_bytes()).await)? else { return Ok(Vec::new()) };
+        dir = found.ino;
+    }
     let entries = fs.list(&ROOT, dir).await?;
     let found = entries.iter().filter_map(|entry| std::str::from_utf8(&entry.name).ok()?.rsplit_once('.'));
     Ok(found.map(|(node, mark)| (node.to_owned(), mark.to_owned())).collect())

@@ -234,6 +234,19 @@ impl TreeFs for ForebayFs {
         self.with(to.path, |calls| async move { calls.mend(from, to, saves).await }).await
     }
 
+    async fn move_tree(&self, from: &str, to: Placement<'_>) -> Result<(), FsError> {
+        let rename = |calls: Calls| async move {
+            calls.place(None, to).await?;
+            let (fs, user, (above, old), (aside, new)) =
+                (&calls.fs, cred_of(to.user), name::split(from), name::split(to.path));
+            let above = fs.resolve(&ROOT, name::trim(&format!("{}/{above}", to.base))).await?.ino;
+            let aside = fs.resolve(&ROOT, name::trim(&format!("{}/{aside}", to.base))).await?.ino;
+            fs.rmdir(&user, aside, new.as_bytes()).await?;
+            fs.rename(&user, (above, old.as_bytes()), (aside, new.as_bytes()), RenameHow::NoReplace).await
+        };
+        self.with(from, rename).await
+    }
+
     async fn await_closed_files(&self, view: &str, files: &OutputFiles) -> Result<(), FsError> {
         self.with(&files.path, |calls| async move { super::rest::await_closed_files(&calls, view, files).await }).await
     }

@@ -5,8 +5,9 @@
 use forebay_client::Cluster;
 use forebay_control::node::FaultClass;
 use forebay_control::stager::Problem;
-use forebay_control::view::JOBS;
+use forebay_control::view::{CONTROL, JOBS};
 use forebay_directive::Conflict;
+use forebay_tier::manifest::UNPROVEN;
 use forebay_tier::name;
 use forebay_types::{InodeId, TaskId};
 use forebay_wire::tier::{
@@ -16,12 +17,12 @@ use forebay_wire::tier::{
 use super::{Performer, Stop, infra, tier_user};
 use crate::access::Use;
 use crate::core::{
-    Answer, DAMAGED, DAMAGED_OBJECT, Export, OLD_MARKER, Occasion, Restore, START, UNSAVED, dangling_link,
-    split_newest, user_problem,
+    Answer, DAMAGED, DAMAGED_OBJECT, Export, OLD_MARKER, Restore, START, UNSAVED, dangling_link, split_newest,
+    user_problem,
 };
 use crate::fs::StagingDirection::{In, Out};
-use crate::fs::{CLONED_VIEW, FsError, Located, Placement, hot_name, problem_of};
-use crate::saves::{Defect, Unfinished};
+use crate::fs::{CLONED_OUTPUTS, CLONED_VIEW, FsError, Located, Placement, UNPROVEN_MARK, hot_name, problem_of};
+use crate::saves::{Defect, Unfinished, Verdict};
 
 fn reading(error: FsError) -> Problem {
     problem_of(&error, In)
@@ -39,6 +40,11 @@ fn damaged(uri: &str, number: u64, damage: &str) -> Problem {
 /// The job that has taken a generation.
 fn author(generation: &Generation) -> Option<&str> {
     generation.taken_by.split([' ', '/']).nth(1).filter(|job| job.parse::<u32>().is_ok())
+}
+
+/// Whether a save is probably cut, and the job can go on without anything at its path.
+fn is_movable(save: &Unfinished) -> bool {
+    save.defect == Defect::Doubtful && !save.is_in_place
 }
 
 /// An id for a task that is never joined.
@@ -59,12 +65,16 @@ impl Performer {
         task: TaskId,
         view: &str,
         owner: (u32, u32),
-        export: Export,
+        mut export: Export,
         stop: Stop,
         report: impl Fn(Progress) + Send,
     ) -> Result<Answer, Problem> {
         let (trees, user) = (self.fs.trees(), tier_user(owner.0, owner.1).await?);
         let at = self.admit(&export.uri, owner, Use::Write(Conflict::Fail)).await?;
+        let mark = format!("{CONTROL}/{CLONED_OUTPUTS}/{}/{UNPROVEN_MARK}", export.clone.unwrap_or(0));
+        if self.call(Out, self.fs.resolve(view, &mark)).await?.is_some() {
+            export.label += UNPROVEN;
+        }
         let Some(spec) = self.export_spec(view, owner, export.clone()).await? else { return Ok(Answer::NothingThere) };
         let ended = match self.follow_task(task, spec, Out, stop, report).await? {
             Err(FsError::Tier(TierError::NotCopyable { path, reason })) if path == export.marker => {
@@ -114,10 +124,9 @@ impl Performer {
     ) -> Result<Option<Problem>, Problem> {
         let Some(of) = of else { return Ok(None) };
         let left = self.fs.trees().left_saves(view, of, user).await.map_err(writing)?;
-        let expected = if of.rest.occasion == Occasion::Success { Defect::Unproven } else { Defect::Doubtful };
-        let step = left.into_iter().flat_map(|it| it.unfinished).find(|it| it.defect <= expected);
+        let step = left.into_iter().flat_map(|it| it.unfinished).find(|it| it.defect < Defect::Cut);
         Ok(step.map(|Unfinished { path, reason, .. }| {
-            let text = format!("the last generation lacks {path}, because {reason}");
+            let text = format!("the last generation lacks ./{path}, because {reason}");
             user_problem(UNSAVED, text, "if it is whole, copy it from the scratch")
         }))
     }
@@ -137,6 +146,23 @@ impl Performer {
         let skipped: Vec<_> = all.iter().map_while(|it| Some(damaged(place, it.number, it.damage.as_ref()?))).collect();
         let none = || user_problem("E-CKPT-404", format!("{place} has no whole generation"), "wait for the first one");
         Ok((Generation::prefix(place, all.get(skipped.len()).ok_or_else(none)?.number) + below, skipped))
+    }
+
+    /// Marks the generation that an input has found damaged, by fetching it as a restore does.
+    pub(super) async fn mark_damaged(
+        &self,
+        uri: &str,
+        number: u64,
+        user: &TierUser,
+        stop: &Stop,
+    ) -> Result<(), Problem> {
+        let (trees, Some((place, _))) = (self.fs.trees(), split_newest(uri)) else { return Ok(()) };
+        if !self.generations(place, user).await?.iter().any(|it| it.number == number && it.damage.is_none()) {
+            return Ok(());
+        }
+        let (parent, name) = (trees.private_directory(None).await.map_err(reading)?, random_task()?.to_string());
+        let fetched = self.fetch((place, number), (parent, &name), user, stop).await;
+        fetched.and(trees.remove_tree(parent, &name).await.map_err(reading))
     }
 
     /// Warns if a run starts from nothing although its place has files.
@@ -169,43 +195,35 @@ impl Performer {
         };
         let mut moved = None;
         if let Some(left) = left {
-            let mut saves = left.unfinished;
-            let interrupted = saves.iter().find(|it| it.defect == Defect::Interrupted);
-            let kept = interrupted.map(|it| user_problem(START, it.reason.clone(), "check that the job can load it"));
-            saves.retain(|it| it.defect > Defect::Unproven);
-            // A plain step that is in doubt has no copy in any generation.
-            for step in saves.iter_mut().filter(|it| left.is_plain && !it.is_in_place && it.defect == Defect::Doubtful)
-            {
-                (moved, step.defect) = (Some(self.set_aside(to, &step.path, &step.reason).await), Defect::Cut);
-            }
+            let is_gone = |it: &Unfinished| it.defect == Defect::Cut || is_movable(it);
             let has_nothing =
-                left.whole.is_empty() && !saves.is_empty() && saves.iter().all(|it| it.defect == Defect::Cut);
-            if candidates.is_empty() || !(has_nothing || saves.iter().any(|it| it.path.is_empty())) {
-                let needed = if saves.iter().any(|it| it.is_in_place) { candidates } else { Vec::new() };
-                let (mended, mut warnings) = self.restore_first(view, uri, needed, (to, &saves), stop).await?;
-                if mended.is_none() {
-                    trees.mend(None, to, &saves).await.map_err(reading)?;
-                }
-                warnings.extend(moved.take().into_iter().chain(kept));
-                if let Some(save) = saves.first().filter(|_| left.whole.is_empty()) {
-                    let text = format!("the job finds no whole save, because {}", save.reason);
-                    warnings.push(user_problem(START, text, "check that it starts as you expect"));
-                }
+                left.whole.is_empty() && !left.unfinished.is_empty() && left.unfinished.iter().all(is_gone);
+            let is_replaced =
+                has_nothing || left.unfinished.iter().any(|it| it.path.is_empty() && it.defect > Defect::Unproven);
+            if candidates.is_empty() || !is_replaced {
+                let warnings = self.mend((view, uri), &left, std::mem::take(&mut candidates), to, stop).await?;
                 if !has_nothing || restore.origin.is_none() {
                     return Ok(Answer::OtherSaves(newest.map_or(0, |it| it.number), warnings));
                 }
-                candidates = Vec::new();
-            } else if let Some(save) = saves.iter().find(|it| it.defect == Defect::Doubtful) {
-                moved = Some(self.set_aside(to, "", &save.reason).await);
+            } else if let Some(save) = left.unfinished.iter().find(|it| it.defect == Defect::Doubtful) {
+                moved = Some(
+                    self.set_aside(to, &Unfinished { path: String::new(), is_in_place: true, ..save.clone() }).await,
+                );
             }
         }
         if let Some(origin) = restore.origin.as_ref().filter(|_| is_first_run) {
             let warnings = self.start_from(view, origin, to, stop).await?;
             return self.drop_unmarked(view, restore, to).await.map(|()| Answer::OtherSaves(0, warnings));
         }
+        let whole: Vec<u64> = candidates.iter().filter(|it| it.damage.is_none()).map(|it| it.number).collect();
         match (self.restore_first(view, uri, candidates, (to, &[]), stop).await?, from) {
             ((Some(generation), mut warnings), _) => {
                 warnings.extend(moved);
+                let Generation { number, taken_by, .. } = &generation;
+                if let Some(before) = whole.iter().find(|it| *it < number && taken_by.ends_with(UNPROVEN)) {
+                    let text = format!("nothing proves that generation {number} has a whole save");
+                    warnings.push(user_problem(START, text, format!("if the job cannot load it, add from={before}")));
+                }
                 self.drop_unmarked(view, restore, to).await.map(|()| Answer::Generation(Some(generation), warnings))
             }
             (_, Some(from @ 1..)) => Err(no_generation(uri, *from)),
@@ -217,19 +235,63 @@ impl Performer {
         }
     }
 
-    /// Keeps a copy of a path in the directory that may be a whole save, before it is replaced or removed. Returns the warning.
-    async fn set_aside(&self, to: Placement<'_>, below: &str, reason: &str) -> Problem {
+    /// Removes or replaces the bad saves that an attempt has left. Returns the warnings.
+    async fn mend(
+        &self,
+        (view, uri): (&str, &str),
+        left: &Verdict,
+        mut candidates: Vec<Generation>,
+        to: Placement<'_>,
+        stop: &Stop,
+    ) -> Result<Vec<Problem>, Problem> {
+        let bad = || left.unfinished.iter().filter(|it| it.defect > Defect::Unproven);
+        let (saves, mut warnings): (Vec<_>, _) = (bad().filter(|it| !is_movable(it)).cloned().collect(), Vec::new());
+        candidates.retain(|_| saves.iter().any(|it| it.is_in_place));
+        for save in saves.iter().filter(|it| it.defect == Defect::Doubtful && !candidates.is_empty()) {
+            warnings.push(self.set_aside(to, save).await);
+        }
+        let (mended, damaged) = self.restore_first(view, uri, candidates, (to, &saves), stop).await?;
+        if mended.is_none() {
+            self.fs.trees().mend(None, to, &saves).await.map_err(reading)?;
+        }
+        // Last, so that a restore which is repeated after a failure finds the same directory.
+        for save in bad().filter(|it| is_movable(it)) {
+            warnings.push(self.set_aside(to, save).await);
+        }
+        warnings.dedup();
+        warnings.extend(damaged);
+        let interrupted = left.unfinished.iter().find(|it| it.defect == Defect::Interrupted);
+        warnings.extend(interrupted.map(|it| user_problem(START, it.reason.clone(), "check that the job can load it")));
+        // An unknown program may need the file, whatever else it finds.
+        if let Some(save) = bad().find(|it| left.whole.is_empty() || (left.is_plain && it.defect == Defect::Cut)) {
+            let what = if left.whole.is_empty() { "finds no whole save" } else { "lacks a file" };
+            warnings.push(user_problem(
+                START,
+                format!("the job {what}, because {}", save.reason),
+                "check that it starts as you expect",
+            ));
+        }
+        Ok(warnings)
+    }
+
+    /// Keeps a save that may be whole: it copies one that is about to be replaced, and moves any other. Returns the warning.
+    async fn set_aside(&self, to: Placement<'_>, save: &Unfinished) -> Problem {
         let (trees, path) = (self.fs.trees(), &format!("{}.before-requeue", name::trim(to.path)));
-        let copy = async {
-            let save = trees.directory(&name::join(to.base, &name::join(to.path, below))).await?;
-            trees.place(save, Placement { path: &name::join(path, below), ..to }).await
+        let (from, aside) = (name::join(to.path, &save.path), name::join(path, &save.path));
+        let keep = async {
+            let aside = Placement { path: &aside, ..to };
+            if is_movable(save) {
+                trees.move_tree(&from, aside).await
+            } else {
+                trees.place(trees.directory(&name::join(to.base, &from)).await?, aside).await
+            }
         };
         // A full scratch must not keep the job from its generation.
-        let remedy = match copy.await {
+        let remedy = match keep.await {
             Ok(()) => format!("what the last attempt has left is in {path} of the scratch"),
-            Err(error) => format!("what the last attempt has left could not be kept: {error}"),
+            Err(error) => format!("what the last attempt has left could not be set aside: {error}"),
         };
-        user_problem(START, format!("the job goes back to an earlier save, because {reason}"), remedy)
+        user_problem(START, format!("the job goes back to an earlier save, because {}", save.reason), remedy)
     }
 
     /// Removes a known trainer's unfinished steps from a restored directory. A script that exits with 0 publishes those.
@@ -324,20 +386,31 @@ impl Performer {
                 return Ok(());
             }
         }
-        let Located { tier, prefix } = self.admit(uri, (to.user.uid, to.user.gid), Use::Read).await?;
         let (clones, fetched) =
             (trees.private_directory(Some(view)).await.map_err(reading)?, format!("fetching-{name}"));
-        let into = trees.empty_directory(clones, &fetched, to.user).await.map_err(reading)?;
-        let at = Located { tier, prefix: Generation::prefix(&prefix, generation.number) };
-        let staging = self.import(at, None, into, to.user, stop).await?;
+        let into = self.fetch((uri, generation.number), (clones, &fetched), to.user, stop).await?;
+        trees.keep_hot(clones, &fetched, &name, generation).await.map_err(reading)?;
+        put(into).await.map_err(reading)
+    }
+
+    /// Fetches and verifies a generation, as `name` in a private directory.
+    async fn fetch(
+        &self,
+        (uri, number): (&str, u64),
+        (parent, name): (InodeId, &str),
+        user: &TierUser,
+        stop: &Stop,
+    ) -> Result<InodeId, Problem> {
+        let Located { tier, prefix } = self.admit(uri, (user.uid, user.gid), Use::Read).await?;
+        let into = self.fs.trees().empty_directory(parent, name, user).await.map_err(reading)?;
+        let at = Located { tier, prefix: Generation::prefix(&prefix, number) };
+        let staging = self.import(at, None, into, user, stop).await?;
         let recalled = self.recall(into, stop).await;
         // The verification also marks a damaged generation, so that it does not count among those that are kept.
         if recalled.as_ref().err().is_none_or(|problem| problem.code == DAMAGED_OBJECT) {
             self.run_once(TaskSpec::Job(Box::new(JobTask::Verify(staging))), stop).await?;
         }
-        recalled?;
-        trees.keep_hot(clones, &fetched, &name, generation).await.map_err(reading)?;
-        put(into).await.map_err(reading)
+        recalled.map(|()| into)
     }
 
     /// Copies a source to a new path. Unlike imported files, the result does not depend on the source.

@@ -1,110 +1,106 @@
-//! Judges the plain files that have a step's number in their paths.
+//! Judges the plain files that have a step's number in their paths. Only the last step can be unfinished.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use forebay_tier::name;
-
-use super::{Defect, Entry, Flaw, Tree, Unfinished, Verdict};
+use super::{Defect, Flaw, Tree, Verdict};
 use crate::core::Occasion;
 
 /// The words before the number of a plain program's step.
 const STEP_WORDS: [&str; 6] = ["step", "epoch", "iter", "iteration", "checkpoint", "ckpt"];
-/// The numbers in paths with these count the parts of one save.
-const PART_WORDS: [&str; 4] = ["rank", "shard", "part", "-of-"];
+
+/// The files of one step, by what their paths have around its number.
+type Parts<'a> = BTreeMap<(&'a str, &'a str), (usize, &'a str)>;
+
+/// The names of the files that each step is likely to have.
+fn names_of<'a>(parts: &Parts<'a>) -> BTreeSet<(&'a str, &'a str)> {
+    parts.keys().copied().filter(|(start, end)| !start.contains("best") && !end.contains("best")).collect()
+}
 
 impl Tree<'_> {
-    /// Whether numbers without a word for steps count them: the files of each were begun well after those of the one before.
-    fn is_serial(&self, files: &[usize]) -> bool {
-        let mut times = BTreeMap::<u64, (i64, i64)>::new();
-        for Entry { path, btime, mtime, .. } in files.iter().map(|at| &self.entries[*at]) {
-            let Some(step) = Step::after(path, &[""]) else { continue };
-            if Step::of(path).is_some() || PART_WORDS.iter().any(|word| path.contains(word)) {
-                return false;
-            }
-            // A restored file is older than its creation.
-            let begun_s = btime.secs.min(mtime.secs);
-            let (first_s, last_s) = times.entry(step.number).or_insert((begun_s, mtime.secs));
-            (*first_s, *last_s) = (begun_s.min(*first_s), mtime.secs.max(*last_s));
-        }
-        // Two may be two models. The parts of one save are written together, or one right after the other.
-        times.len() > 2 && times.values().zip(times.values().skip(1)).all(|(before, next)| next.0 > before.1)
-    }
-
     /// Judges plain files as numbered steps. Returns false if they are not several of those.
     pub(super) fn steps(&self, files: &[usize], verdict: &mut Verdict) -> bool {
-        let (entries, mut steps) = (self.entries, BTreeMap::<u64, Vec<(usize, Step<'_>)>>::new());
-        let (mut others, is_serial) = (Vec::new(), !self.is_vouched_for() && self.is_serial(files));
-        for &at in files {
-            match Step::after(&entries[at].path, if is_serial { &[""] } else { &STEP_WORDS }) {
-                Some(step) => steps.entry(step.number).or_default().push((at, step)),
-                None => others.push(&entries[at]),
-            }
-        }
+        let (entries, occasion) = (self.entries, self.context.occasion);
+        let mut found: Vec<_> = files.iter().filter_map(|&at| Some((at, Step::of(&entries[at].path)?))).collect();
         // Files that are written again are the parts of one save, whatever their names.
-        if steps.len() < 2 || steps.values().flatten().any(|(at, _)| entries[*at].is_rewritten) {
+        if found.iter().all(|(_, step)| step.number == found[0].1.number)
+            || found.iter().any(|(at, _)| entries[*at].is_rewritten)
+        {
             return false;
         }
-        // The names of the step before, and those that all earlier steps have.
-        let (mut before, mut usual) = (BTreeSet::new(), None::<BTreeSet<(&str, &str)>>);
-        let (mut newest, mut sizes) = (steps.keys().next_back().copied(), HashMap::<(&str, &str), u64>::new());
-        let times: Vec<_> = steps
-            .iter()
-            .map(|(number, parts)| (parts.iter().map(|(at, _)| entries[*at].mtime).max(), *number))
-            .collect();
-        // A program that starts its numbers again, as for the next fold, has finished the highest step.
-        if matches!(times[..], [first, _, .., last] if first.0 > last.0) {
-            newest = times.iter().max().map(|(_, number)| *number);
+        found.sort_by_key(|(at, step)| (entries[*at].mtime, step.number));
+        let (mut steps, mut names, mut tops) = (BTreeMap::<u64, Parts<'_>>::new(), HashSet::new(), HashSet::new());
+        for (at, step) in &found {
+            // A program that starts its numbers again under a new name, as for the next fold, has finished the old ones.
+            let is_new = [names.insert(step.around), tops.insert(step.top)] == [true; 2];
+            if is_new && steps.keys().next_back().is_some_and(|highest| step.number < *highest) {
+                steps.clear();
+            }
+            steps.entry(step.number).or_default().insert(step.around, (*at, step.top));
         }
-        for (&number, parts) in &steps {
-            let mut names: BTreeSet<_> = parts.iter().map(|(_, step)| step.around).collect();
-            let is_part = usual.as_ref().is_some_and(|usual| names.is_subset(usual) && names != *usual);
-            let lack = match self.context.occasion {
-                _ if names.is_superset(&before) => None,
-                // Each step has names of its own, as with a score in them.
-                _ if names.is_disjoint(&before) && names.len() >= before.len() => None,
-                Occasion::Ended if is_part => Some(Defect::Doubtful),
-                // The last step of a run may have other names.
-                Occasion::Success if !is_part => None,
-                _ => Some(Defect::Unproven),
-            };
-            let flawed = parts.iter().map(|(at, _)| &entries[*at]).find(|it| it.flaw.is_some());
-            let defect = match flawed {
-                Some(it) if it.flaw == Some(Flaw::Open) => it.flawed().map(|reason| (Defect::Unproven, reason)),
-                Some(it) => it.flawed().map(|reason| (Defect::Cut, reason)),
-                None if Some(number) != newest => None,
-                None => {
-                    let lack = lack.map(|defect| (defect, format!("step {number} lacks a file of the step before it")));
-                    let doubts =
-                        parts.iter().map(|(at, step)| self.doubt(&entries[*at], sizes.get(&step.around).copied()));
-                    doubts.fold(lack, Ord::max)
-                }
-            };
-            sizes.extend(parts.iter().map(|(at, step)| (step.around, entries[*at].size_bytes)));
-            match defect {
-                None => verdict.whole.extend(parts.iter().map(|(at, _)| at)),
-                Some((defect, reason)) => {
-                    for top in parts.iter().map(|(_, step)| step.top).collect::<BTreeSet<_>>() {
-                        let own = parts.iter().filter(|(_, step)| step.top == top).map(|(at, _)| *at);
-                        // An entry without a flaw may be a whole save of another series, such as the fold before.
-                        let is_sound = flawed.is_some() && own.clone().all(|at| entries[at].flaw.is_none());
-                        if is_sound && steps.keys().next_back() != Some(&number) {
-                            verdict.whole.extend(own);
-                            continue;
-                        }
-                        let is_beside = flawed.is_some_and(|it| name::split(&it.path).0 == name::split(top).0);
-                        let limit = if is_beside { Defect::Doubtful } else { Defect::Unproven };
-                        let defect = if is_sound { defect.min(limit) } else { defect };
-                        let (path, reason) = (top.to_owned(), reason.clone());
-                        verdict.unfinished.push(Unfinished { path, defect, reason, is_in_place: false });
+        let mut whole: Vec<usize> = found.iter().map(|(at, _)| *at).collect();
+        if let Some((number, last)) = steps.pop_last() {
+            let before = steps.values().next_back();
+            let can_go_back = before.is_some_and(|before| names_of(&last).is_subset(&names_of(before)));
+            let mut of_all = self.lack(&last, &steps).map(|it| (it, format!("step {number} may lack a file")));
+            for (name, (at, top)) in &last {
+                let earlier = before.and_then(|before| before.get(name)).map(|(at, _)| entries[*at].size_bytes);
+                match self.evidence(&entries[*at], earlier) {
+                    // Only the step before shows that the others need this file, and can take their place.
+                    Some(defect) if (earlier.is_none() || !can_go_back) && occasion != Occasion::Periodic => {
+                        self.withhold(top, defect, &mut whole, verdict);
                     }
+                    Some(defect) => of_all = Some(defect),
+                    None => {}
                 }
             }
-            names.retain(|(start, end)| !start.contains("best") && !end.contains("best"));
-            usual = Some(usual.map_or_else(|| names.clone(), |usual| &usual & &names));
-            before = names;
+            if let Some(defect) = of_all {
+                last.values().for_each(|(_, top)| self.withhold(top, defect.clone(), &mut whole, verdict));
+            }
         }
-        verdict.flawed.extend(others.iter().filter(|it| it.flaw.is_some()).map(|it| it.path.clone()));
+        for (at, step) in &found {
+            if let Some(reason) = entries[*at].flawed() {
+                self.withhold(step.top, (Defect::Doubtful, reason), &mut whole, verdict);
+            }
+        }
+        for &at in files.iter().filter(|at| Step::of(&entries[**at].path).is_none()) {
+            let it = &entries[at];
+            match (it.flawed(), occasion) {
+                (None, Occasion::Periodic) => {}
+                (None, _) => whole.push(at),
+                (Some(_), Occasion::Ended) if self.is_kept_open(it, files) => whole.push(at),
+                (Some(reason), Occasion::Ended) => {
+                    verdict.refuse(
+                        it,
+                        if it.flaw == Some(Flaw::Short) { Defect::Cut } else { Defect::Interrupted },
+                        reason,
+                    );
+                }
+                // It may be a log, which blocks nothing.
+                (Some(_), Occasion::Periodic) => verdict.flawed.push(it.path.clone()),
+                (Some(reason), _) => self.withhold(&it.path, (Defect::Unproven, reason), &mut vec![at], verdict),
+            }
+        }
+        verdict.whole = whole;
         true
+    }
+
+    /// Compares the names of the last step with those of the earlier ones.
+    fn lack<'a>(&self, last: &Parts<'a>, earlier: &BTreeMap<u64, Parts<'a>>) -> Option<Defect> {
+        let names = names_of(last);
+        match self.context.occasion {
+            Occasion::Periodic => {
+                // With a score in them, each step has names of its own.
+                let has_all = |before: BTreeSet<_>| {
+                    names.is_superset(&before) || (names.is_disjoint(&before) && names.len() >= before.len())
+                };
+                (!earlier.values().next_back().map(names_of).is_some_and(has_all)).then_some(Defect::Unproven)
+            }
+            Occasion::Ended => {
+                let usual = earlier.values().map(names_of).reduce(|all, next| &all & &next)?;
+                (names.is_subset(&usual) && names != usual).then_some(Defect::Doubtful)
+            }
+            Occasion::Asked | Occasion::Success => None,
+        }
     }
 }
 

@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use forebay_object::{ObjectMeta, Tier};
 use forebay_tier::exports::{MANIFEST, MARKER};
-use forebay_tier::manifest::{Author, Manifest, READ_MAX_BYTES};
+use forebay_tier::manifest::{Author, GENERATION_LABEL, Manifest, READ_MAX_BYTES, UNPROVEN};
 use forebay_tier::name;
 use forebay_types::ByteRange;
 use forebay_wire::tier::{Generation, TierError, TierUser};
 use futures::StreamExt;
 
-/// The start of the label of every generation. Nothing without it is restored or deleted.
-pub(super) const LABEL: &str = "checkpoint of ";
 /// An object beside the marker that says what a restore has found wrong.
 pub(super) const DAMAGED: &str = "_FOREBAY_DAMAGED";
 
@@ -86,7 +84,7 @@ impl Stored {
             Err(_) => serde_json::from_slice(&read(tier, marker).await?).ok(),
         };
         let (manifest, taken_by) =
-            (Manifest::decode(&text), author.as_ref().and_then(|it| it.label.strip_prefix(LABEL)));
+            (Manifest::decode(&text), author.as_ref().and_then(|it| it.label.strip_prefix(GENERATION_LABEL)));
         let files = manifest.as_ref().map_or(&[][..], |it| &it.files);
         let damage = if objects.contains_key(DAMAGED) {
             Some(String::from_utf8_lossy(&read(tier, objects.get(DAMAGED)).await?).trim().chars().take(300).collect())
@@ -114,6 +112,10 @@ impl Stored {
 
     pub fn has_all_files(&self) -> bool {
         self.is_own && self.summary.files > 0 && self.summary.damage.is_none()
+    }
+
+    pub fn is_proven(&self) -> bool {
+        !self.summary.taken_by.ends_with(UNPROVEN)
     }
 
     pub fn is_whole(&self) -> bool {

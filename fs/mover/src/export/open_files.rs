@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use forebay_object::same_etag;
-use forebay_tier::export::{ABANDONED, DOUBTED, Doubt, abandoned_value, is_log};
+use forebay_tier::export::{ABANDONED, DOUBTED, Doubt, SIZE_NOISE_BYTES, abandoned_value, is_log};
 use forebay_tier::manifest::Manifest;
 use forebay_tier::whole::{self, Sample, Shown};
 use forebay_types::{Attr, Cred, Errno};
@@ -17,9 +17,8 @@ use crate::lock;
 
 /// Ends the stager's label for the last output of a job that has failed, or was killed or requeued.
 const UNSUCCESSFUL: &str = ", unsuccessful";
-/// The sizes of whole saves differ by a few digits.
-const SIZE_NOISE_BYTES: u64 = 64;
 const OPEN: &str = "is being written or its writer has died in or right after it, and it would replace a whole copy ('touch' accepts a closed file)";
+const CUT: &str = "is cut short, and it would replace a whole copy (repair or remove it)";
 const IN_DOUBT: &str = "may be cut short, and its job has not succeeded ('forebay job retry' accepts it)";
 
 impl Export<'_> {
@@ -31,15 +30,15 @@ impl Export<'_> {
         copied_bytes: Option<u64>,
     ) -> Result<Option<&'static str>, TierError> {
         let is_open = self.mark_of(shown, file, ABANDONED).await? == abandoned_value(file);
-        if !self.to.label.ends_with(UNSUCCESSFUL) || copied_bytes == Some(file.size) {
+        let (ino, size_bytes, before) = (file.ino, file.size, copied_bytes.unwrap_or(0));
+        let (has_failed, has_shrunk) =
+            (self.to.label.ends_with(UNSUCCESSFUL), before.saturating_sub(size_bytes) > SIZE_NOISE_BYTES);
+        if !(has_failed || has_shrunk) || copied_bytes == Some(size_bytes) {
             return Ok(is_open.then_some(OPEN));
         }
-        let (ino, size_bytes, before) = (file.ino, file.size, copied_bytes.unwrap_or(0));
         // Nodes follow the writers only of outputs with `every=`.
-        let is_doubted = copied_bytes.is_some()
-            && (before.saturating_sub(size_bytes) > SIZE_NOISE_BYTES
-                || size_bytes == 0
-                || Doubt::of(&self.mark_of(shown, file, DOUBTED).await?, file).is_some());
+        let doubt = Doubt::of(&self.mark_of(shown, file, DOUBTED).await?, file);
+        let is_doubted = copied_bytes.is_some() && (has_shrunk || size_bytes == 0 || doubt.is_some());
         let named = whole::tail_bytes(shown).filter(|_| file.cold_bytes == 0);
         let Some(tail_bytes) = is_doubted.then_some(whole::TAIL_BYTES).or(named) else {
             return Ok(is_open.then_some(OPEN));
@@ -50,6 +49,10 @@ impl Export<'_> {
             Ok(Sample { head: &head, tail: &tail, size_bytes }.judge())
         });
         match Box::pin(format).await? {
+            // A script can exit with 0 after its program has failed in a save.
+            Shown::Cut if !has_failed => Ok(Some(CUT)),
+            Shown::Unended | Shown::Nothing if !has_failed && doubt == Some(Doubt::Failed) => Ok(Some(OPEN)),
+            _ if !has_failed => Ok(is_open.then_some(OPEN)),
             // Not even a free key gets it.
             Shown::Cut | Shown::Unended => Err(TierError::NotCopyable { path: shown.into(), reason: IN_DOUBT.into() }),
             _ if is_open => Ok(Some(OPEN)),

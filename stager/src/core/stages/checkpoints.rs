@@ -157,7 +157,14 @@ impl Record {
         };
         let is_asked =
             |it: &OutputRecord| it.has_place_of(output) && it.copy.as_ref().is_some_and(|copy| !copy.token.is_empty());
+        let has_generation = |it: &CheckpointRecord| {
+            it.restored.max(it.saved) > Some(0)
+                || it.origin.is_some()
+                || it.had.as_ref().is_some_and(|id| !id.is_empty())
+        };
+        let own = self.outputs.iter().filter(|it| it.has_place_of(output));
         let rest = Rest {
+            has_generation: own.filter_map(|it| it.checkpoint.as_ref()).any(has_generation),
             occasion,
             uri: output.uri.clone(),
             has_asked: self.outputs.iter().any(is_asked),
@@ -271,7 +278,11 @@ impl Core {
         let (line, _) = record.checkpoints().next()?;
         let is_before = |other: &&Record| {
             let is_own = other.key != record.key && other.seen.uid == record.seen.uid;
-            is_own && other.run.started && other.checkpoints().any(|(it, _)| it.has_place_of(line))
+            // A job that has saved nothing does not make up for the one before it.
+            let has_saved = other.unsaved().is_some()
+                || other.lacks_last_generation()
+                || other.outputs.iter().any(|it| it.checkpoint.as_ref().is_some_and(|it| it.saved.is_some()));
+            is_own && has_saved && other.run.started && other.checkpoints().any(|(it, _)| it.has_place_of(line))
         };
         let last = self.records().filter(is_before).max_by_key(|other| other.run.ended_ms)?;
         let why = last.unsaved().or(last.copy_problem().filter(|_| last.lacks_last_generation()))?;

@@ -19,13 +19,11 @@ says 'starts from nothing.*W-CKPT-START' cat $a.log; same "$(grep -h ^from $a.lo
 same "$(cat $F/*/step $F/notes | xargs)" '2 3 mine'; cmp frozen $F/gen-000003/sub/frozen
 for j in $b $c; do forebay job discard $j; within 60 test ! -e $M/job/$j; done
 echo 7 >$F/gen-000003/step
-if [[ $P = s3:* ]]; then
-    j=$(printf '#FOREBAY in %s/gen-newest/ as=c\ncat $FOREBAY_IN_C/step\n' $P | submit alice)
-    delivers $j; says W-CKPT-DAMAGED cat $j.log; same "$(tail -1 $j.log)" 2
-fi
+j=$(printf '#FOREBAY in %s/gen-newest/ as=c\ncat $FOREBAY_IN_C/step\n' $P | submit alice)
+delivers $j; says W-CKPT-DAMAGED cat $j.log; same "$(tail -1 $j.log)" 2
+says 'differs from its hash' as_user alice forebay job generations $P/
 echo stray >$F/gen-000002/stray
 j=$(job); delivers $j; says 'from 2 of 2' cat $j.log; says W-CKPT-DAMAGED cat $j.log
-says 'differs from its hash' as_user alice forebay job generations $P/
 echo 3 >$F/gen-000003/step; j=$(printf '#FOREBAY checkpoint work:ckpt/ %s/ from=3 keep=9\ncat $FOREBAY_CHECKPOINT/step\n' $P | submit alice)
 delivers $j; same "$(<$j.log)" 3; test ! -e $F/gen-000003/_FOREBAY_DAMAGED
 j=$(job from=2); delivers $j; same "$(<$j.log)" 'from 2 of 2'
@@ -140,7 +138,7 @@ within 200 says Restarts=1 scontrol show job $j; hurry $j; delivers $j; says 'W-
 same "$(grep ^found $j.log | xargs -n1 | LC_ALL=C sort | xargs)" 'found half.before-requeue/step-2 half/step-1 open.before-requeue/step-2 open/step-1'
 "#;
 
-/// Nothing shows that two plain files belong together, so they are not published, and they stay.
+/// Nothing shows that two plain files belong together, so only the end of an attempt publishes them.
 const HALF_A_PLAIN_SAVE_IS_NO_GENERATION: &str = r#"
 j=$(submit alice --requeue <<END
 #FOREBAY checkpoint work:ckpt/ $U/run/ every=2s
@@ -149,8 +147,16 @@ for step in 1 2; do echo \$step >a; sleep 7; echo \$step >b; done; scontrol requ
 END
 )
 within 200 says Restarts=1 scontrol show job $j; hurry $j; within 200 is_over $j; reaches $j 'DONE|CLOSED'
-says 'found 2 2' cat $j.log; test ! -e run/gen-000001; says 'W-CKPT-UNSAVED.*give marker=' forebay job status $j
-k=$(printf '#FOREBAY checkpoint work:ckpt/ %s/run/\ntrue\n' $U | submit alice); delivers $k; says "last saves of job $j" cat $k.log
+says 'found 2 2' cat $j.log; same "$(cat run/*/{a,b} | xargs)" '2 2'; says unproven as_user alice forebay job generations $U/run/
+"#;
+
+const ONLY_A_PROVEN_GENERATION_DISPLACES_A_PROVEN_ONE: &str = r#"
+job() {
+    j=$(printf '#FOREBAY checkpoint work:c/ %s keep=1\ncd $FOREBAY_CHECKPOINT; seq %s -1 1 | tee a >b; exit %s\n' $U/run/ $1 $2 | submit alice)
+    within 200 is_over $j; reaches $j 'DONE|CLOSED'; same "$(head -qn1 run/*/a | xargs)" "$3"
+}
+job 10 0 10; job 20 1 '10 20'; job 30 1 '10 20 30'; says 'W-CKPT-START' cat $j.log; job 40 1 '10 30 40'
+job 50 0 50; job 6 0 '50 6'
 "#;
 
 const EACH_SAVE_IS_JUDGED_AND_RUNS_HAVE_A_HISTORY: &str = r#"
@@ -175,24 +181,25 @@ const A_SCRIPT_THAT_HIDES_A_FAILURE_AND_A_LINK_AS_MARKER: &str = r#"
 job() { printf '#FOREBAY checkpoint work:c/ %s %s\ncd $FOREBAY_CHECKPOINT; %s\n' $U/$1/ "$2" "$3" | submit alice; }
 j=$(job trainer '' 'mkdir checkpoint-{1,2}; echo x >checkpoint-1/trainer_state.json; sleep 1; echo x >checkpoint-2/model')
 k=$(job trainer '' ls); j=$(job link marker=latest 'echo 1 >a; echo 1 >b; sync a b; ln -s a latest; exit 1')
-half=$(job plain '' 'mkdir step-{1,2}; touch step-1/{a,b} step-2/a')
+half=$(job plain '' 'mkdir step-{1,2}; touch step-1/{a,b} step-2/a; printf "PK\3\4" >step-2/b.pt')
 delivers $k; same "$(<$k.log)" checkpoint-1; appears link/gen-000001/b
 reaches $half DONE; says 'W-CKPT-UNSAVED.*step-2' forebay job status $half; test -e plain/gen-000001/step-1/b -a ! -e plain/gen-000001/step-2
 "#;
 
-/// Each program closes its first save itself. Only `half` and `handler` have not finished it.
+/// Each program closes its second save itself. Only `half` and `handler` have not finished it.
 const A_PROGRAM_THAT_UNWINDS_PUBLISHES_NO_HALF_SAVE: &str = r#"
 cat >save.py <<'END'
 import os, pickle, signal, sys
 how = sys.argv[1]
 if how == "handler":
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
-with open(how + "/state", "wb") as file:
+open(how + "/step_1", "wb").write(b"1" if how == "pickle" else bytes(100))
+with open(how + ("/tmp" if how == "renamed" else "/step_2"), "wb") as file:
     file.write(pickle.dumps({"step": 1}) if how == "pickle" else b"bytes")
     if how == "handler":
         signal.raise_signal(signal.SIGTERM)
 if how == "renamed":
-    os.rename("renamed/state", "renamed/model")
+    os.rename("renamed/tmp", "renamed/step_2")
 if how == "killed":
     signal.raise_signal(signal.SIGKILL)
 sys.exit(1)
@@ -201,7 +208,7 @@ ways='half handler killed pickle renamed'
 j=$({ for how in $ways; do echo '#FOREBAY' checkpoint work:$how/ $U/$how/; done
     echo "cd \$FOREBAY_WORK; for how in $ways; do python3 $D/save.py \$how || true; done; exit 1"; } | submit alice)
 within 200 is_over $j; reaches $j 'DONE|CLOSED'; says 'W-CKPT-UNSAVED.*may be cut short' forebay job status $j
-same "$(dirname */gen-000001 | xargs)" 'killed pickle renamed'
+same "$(dirname */gen-000001/step_2 | cut -d/ -f1 | xargs)" 'killed pickle renamed'
 "#;
 
 const A_FIRST_RUN_IS_NOT_SAID_TO_RESUME: &str = r#"
@@ -222,6 +229,7 @@ fn no_whole_save_is_lost_and_no_half_one_is_published() {
         ("requeue", A_REQUEUE_KEEPS_THE_DIRECTORY),
         ("step", A_REQUEUE_REMOVES_HALF_A_PLAIN_STEP),
         ("plain", HALF_A_PLAIN_SAVE_IS_NO_GENERATION),
+        ("proven", ONLY_A_PROVEN_GENERATION_DISPLACES_A_PROVEN_ONE),
         ("history", EACH_SAVE_IS_JUDGED_AND_RUNS_HAVE_A_HISTORY),
         ("hidden", A_SCRIPT_THAT_HIDES_A_FAILURE_AND_A_LINK_AS_MARKER),
         ("unwinds", A_PROGRAM_THAT_UNWINDS_PUBLISHES_NO_HALF_SAVE),
