@@ -2,7 +2,7 @@
 
 pub(crate) mod counts;
 mod registration;
-mod shares;
+pub(crate) mod shares;
 
 use std::sync::Arc;
 
@@ -213,9 +213,9 @@ impl Shards {
         op: MutateOp,
         fence: Option<Fence<'_>>,
     ) -> Result<MetaAnswer, ClientError> {
-        let (shared, are_directories) = self.shared_inodes(cred, &op);
+        let (shared, changed) = self.shared_inodes(cred, &op);
         for ino in shared {
-            Box::pin(self.check_share(cred, ino, are_directories)).await?;
+            Box::pin(self.check_share(cred, ino, changed)).await?;
         }
         match self.try_mutate(cred, &op)? {
             Some(reply) => Ok(reply.into()),

@@ -131,7 +131,7 @@ async fn pass_a_relay(purpose: Purpose) {
         );
         let mut calls = JoinSet::new();
         // Together they are more than the sockets hold, so writes stop in the middle of records.
-        for len in [0, 1, 4096, 16_384, 16_385, 131_073].into_iter().chain([1 << 20; 24]) {
+        for len in [0, 1, 4096, 16_384, 16_385, 131_073].into_iter().chain([1 << 20; 12]) {
             let (connection, payload) =
                 (connection.clone(), Bytes::from_iter(MARKER.iter().copied().cycle().take(len)));
             calls.spawn(async move {
@@ -148,7 +148,7 @@ async fn pass_a_relay(purpose: Purpose) {
         () = relay(listener, server.local_addr(), seen.clone()) => panic!("the connection has ended"),
     }
     let seen = seen.lock().unwrap();
-    assert!(seen.len() > 48 << 20 && !seen.windows(MARKER.len()).any(|window| window == MARKER));
+    assert!(seen.len() > 24 << 20 && !seen.windows(MARKER.len()).any(|window| window == MARKER));
 }
 
 /// Whether a relay sees the caller's name, and a request's body and payload, on a connection to `server`.

@@ -18,6 +18,7 @@ use crate::ClientError;
 use crate::filesystem::Filesystem;
 use crate::journal::Subject;
 use crate::shard::Shards;
+use crate::shard::shares::Changed;
 
 /// Number of locks that serialize `Open` and `Close` per inode.
 const LANES: usize = 64;
@@ -170,8 +171,8 @@ impl Filesystem {
     /// Opens a file: checks permission, and keeps the inode from being deleted while it is open.
     pub async fn open(&self, cred: &Cred, ino: InodeId, read: bool, write: bool) -> Result<(), ClientError> {
         crate::replay::displaced::finish(self).await?;
-        if write && self.shards.may_need_share(cred, ino) {
-            Box::pin(self.shards.check_share(cred, ino, false)).await?;
+        if write && self.shards.may_need_share(cred, ino, Changed::Inode) {
+            Box::pin(self.shards.check_share(cred, ino, Changed::Inode)).await?;
         }
         let is_silent = read && write && self.may_open_silently(cred, ino);
         self.open_as(cred, ino, read, write && !is_silent).await?;

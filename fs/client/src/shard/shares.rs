@@ -1,14 +1,14 @@
 //! Keeps a user who may only read a workspace from changing others' files in it, whatever their modes are.
 //!
 //! `cp -a`, `tar` and `mv` bring modes such as 0666 along, without an ACL entry for the share. So a change of another
-//! user's inode also needs write permission on its workspace's top directory, which is its quota directory. That can be
-//! on any shard, so the client checks it.
+//! user's inode, and any removal or rename, also needs write permission on its workspace's top directory. That is its
+//! quota directory or one above that, and can be on any shard, so the client checks it.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use forebay_meta::mode_permits;
-use forebay_types::{Attr, Cred, Errno, InodeId};
+use forebay_types::{Attr, ByteRange, Cred, Errno, InodeId};
 use forebay_wire::meta::{MetaReply, MutateOp, ReadOp};
 use forebay_wire::xattr;
 use rustc_hash::FxHashMap;
@@ -23,6 +23,16 @@ const DIRECTORIES_MAX: usize = 16_384;
 
 /// A workspace's top directory and its owner.
 type Top = (InodeId, u32);
+
+/// What an operation changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Changed {
+    Inode,
+    /// A directory gets an entry.
+    NewEntry,
+    /// A directory loses an entry, which can be another user's also in the caller's own directory.
+    OldEntry,
+}
 
 /// What the checks have found.
 #[derive(Default)]
@@ -51,33 +61,36 @@ impl Shares {
 }
 
 impl Shards {
-    /// Returns the inodes of a mutation that need [`Self::check_share`], and whether they are directories.
-    pub(super) fn shared_inodes(&self, cred: &Cred, op: &MutateOp) -> (Vec<InodeId>, bool) {
+    /// Returns the inodes of a mutation that need [`Self::check_share`], and how it changes them.
+    pub(super) fn shared_inodes(&self, cred: &Cred, op: &MutateOp) -> (Vec<InodeId>, Changed) {
         use MutateOp as M;
-        let (mut inodes, are_directories) = match op {
-            _ if cred.uid == 0 => (Vec::new(), false),
-            M::Link { parent, .. } => (vec![*parent], true),
+        let (mut inodes, changed) = match op {
+            _ if cred.uid == 0 => (Vec::new(), Changed::Inode),
+            M::Link { parent, .. } => (vec![*parent], Changed::NewEntry),
             M::Create { .. } | M::CreateAll { .. } | M::CreateTree { .. } | M::Mkdir { .. } | M::Tmpfile { .. } => {
-                (op.inodes(), true)
+                (op.inodes(), Changed::NewEntry)
             }
-            M::Unlink { .. } | M::Rmdir { .. } | M::Rename { .. } | M::ReplaceUnchanged { .. } => (op.inodes(), true),
-            M::SetAttr { .. } | M::SetXattr { .. } | M::RemoveXattr { .. } => (op.inodes(), false),
-            _ => (Vec::new(), false),
+            M::Unlink { .. } | M::Rmdir { .. } | M::Rename { .. } | M::ReplaceUnchanged { .. } => {
+                (op.inodes(), Changed::OldEntry)
+            }
+            M::SetAttr { .. } | M::SetXattr { .. } | M::RemoveXattr { .. } => (op.inodes(), Changed::Inode),
+            _ => (Vec::new(), Changed::Inode),
         };
-        inodes.retain(|ino| self.may_need_share(cred, *ino));
-        (inodes, are_directories)
+        inodes.retain(|ino| self.may_need_share(cred, *ino, changed));
+        (inodes, changed)
     }
 
-    /// Whether an inode may be another user's that the caller can write, as far as this client knows without an RPC.
-    pub fn may_need_share(&self, cred: &Cred, ino: InodeId) -> bool {
+    /// Whether a change may need [`Self::check_share`], as far as this client knows without an RPC.
+    pub fn may_need_share(&self, cred: &Cred, ino: InodeId, changed: Changed) -> bool {
+        let is_lax = |attr: Attr| attr.uid != cred.uid && attr.mode & 0o022 != 0;
         cred.uid != 0
-            && self.leases.attr(ino).is_none_or(|attr| attr.uid != cred.uid && attr.mode & 0o022 != 0)
+            && (changed == Changed::OldEntry || self.leases.attr(ino).is_none_or(is_lax))
             && self.shares.lock().tops.get(&ino).is_none_or(|top| top.is_some_and(|(_, owner)| owner != cred.uid))
     }
 
-    /// Fails with `Errno::Access` if the inode is another user's, in a workspace that the caller may not write.
-    pub async fn check_share(&self, cred: &Cred, ino: InodeId, is_directory: bool) -> Result<(), ClientError> {
-        let top = match self.workspace_of(ino, is_directory).await {
+    /// Fails with `Errno::Access` in a workspace that the caller may not write, unless only their own inode changes.
+    pub async fn check_share(&self, cred: &Cred, ino: InodeId, changed: Changed) -> Result<(), ClientError> {
+        let top = match self.workspace_of(ino, changed != Changed::Inode).await {
             // The operation itself reports that.
             Err(ClientError::Posix(Errno::NoEntry)) => None,
             top => top?,
@@ -85,7 +98,8 @@ impl Shards {
         let Some((top, _)) = top.filter(|(top, owner)| *top != ino && *owner != cred.uid) else { return Ok(()) };
         let top = self.attr_of(top).await?;
         let acl = self.acl_of(&top).await?;
-        let is_permitted = mode_permits(&top, &acl, cred, WRITE) || self.attr_of(ino).await?.uid == cred.uid;
+        let is_permitted = mode_permits(&top, &acl, cred, WRITE)
+            || (changed != Changed::OldEntry && self.attr_of(ino).await?.uid == cred.uid);
         if is_permitted { Ok(()) } else { Err(Errno::Access.into()) }
     }
 
@@ -104,7 +118,12 @@ impl Shards {
             Some((dir, None)) => {
                 let attr = self.attr_of(dir).await?;
                 let is_workspace = attr.xattrs && !self.value_of(dir, xattr::WORKSPACE).await?.is_empty();
-                let top = is_workspace.then_some((dir, attr.uid));
+                let top = if is_workspace || dir == InodeId::ROOT {
+                    is_workspace.then_some((dir, attr.uid))
+                } else {
+                    let parent = self.charge(dir, ByteRange::new(0, 0)).await?.parent;
+                    Box::pin(self.workspace_of(parent, true)).await?
+                };
                 self.shares.note(dir, top);
                 top
             }

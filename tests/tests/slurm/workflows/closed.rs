@@ -53,9 +53,14 @@ done
 alice sh -ec "umask 0; mkdir -p lax/d; echo kept >lax/d/f; cp -a lax/d $w/"; same "$(stat -c %a $w/d{,/f} | xargs)" '777 666'
 changes=('echo bob >>f' 'truncate -s 0 f' 'touch f' 'setfattr -n user.a -v b f' 'touch new' 'mkdir sub' 'ln f l' 'mv f g')
 for change in "${changes[@]}" 'rm f'; do refused denied as_user bob sh -c "cd $w/d; $change"; done
+alice cp -a lax/d $w/q; fb fs quota set demo --path ${w#$M}/q --hard-files 50
+for change in 'echo bob >>f' 'touch new'; do refused denied as_user bob sh -c "cd $w/q; $change"; done
 same "$(as_user bob cat $w/d/f)" kept; alice forebay workspace share copied --user bob --write
 alice cp -a lax/d $w/e; within 10 as_user bob touch $w/e/f
 for change in "${changes[@]}" 'rm g'; do as_user bob sh -c "cd $w/e; $change"; done
+as_user bob mkdir $w/his; alice forebay workspace share copied --user bob; alice sh -c "echo kept >$w/his/f"
+for change in 'rm -f f' 'mv f g' 'sed -i s/kept/bob/ f'; do refused denied as_user bob sh -c "cd $w/his; $change"; done
+same "$(<$w/his/f)" kept
 alice setfacl -x u:bob $w; refused denied as_user bob cat $w/f
 "#;
 

@@ -36,6 +36,12 @@ is_whole() { same "$(<ckpt/model)" whole; test -e ckpt/_FOREBAY_SUCCESS; }
 shows $j E-OUT-COPY; is_whole; touch go
 if forebay job wait $j --for out; then false; fi; is_whole
 touch /mnt/forebay/job/$j/work/model; forebay job retry $j; within 60 grep half ckpt/model
+
+# Nor does a failed run without copies replace the result of the run before it.
+run() { printf '#FOREBAY scratch\n#FOREBAY out work: %s when=always conflict=overwrite\ncd $FOREBAY_WORK; %s\n' $U/rerun/ "$1" | submit alice; }
+delivers $(run 'seq 1000 >table.csv'); j=$(run 'seq 5 >table.csv; false')
+if forebay job wait $j --for out; then false; fi; says E-OUT-COPY forebay job status $j
+same "$(wc -l <rerun/table.csv)" 1000
 "#;
 
 const NO_MARKER_STANDS_BESIDE_A_MIXTURE: &str = r#"
@@ -110,6 +116,13 @@ END
 )
 reaches $j PARKED; same "$(stat -c %s run/*/state out/state | xargs)" '9000 9000'
 forebay job retry $j; reaches $j 'DONE|CLOSED'; same "$(stat -c %s run/*/state out/state | xargs)" '9000 100'
+j=$(submit alice <<END
+#FOREBAY scratch
+#FOREBAY out work:d/ $U/hidden/
+cd \$FOREBAY_WORK; mkdir d; head -c 9000 /dev/zero >d/state; forebay job out d $U/hidden/; printf 'PK\3\4' >d/state
+END
+)
+reaches $j PARKED; same "$(stat -c %s hidden/state)" 9000; forebay job discard $j
 "#;
 
 const A_NESTED_DELIVERY_WITHDRAWS_THE_OTHERS_MARKER: &str = r#"
