@@ -4,7 +4,7 @@
 //! accepts them through a [`Listener`]; either way the result is a [`QueuePair`]. A queue pair keeps the memory of
 //! every work request that it has posted until the request completes or the queue pair is destroyed.
 //!
-//! Whoever can forge the packets of a connection has its peer's [access](Access) to memory.
+//! A machine that can forge the packets of a connection has its peer's [access](Access) to memory.
 //! This crate knows nothing of requests, credits or authentication, which belong to `forebay-net`.
 
 mod adapter;

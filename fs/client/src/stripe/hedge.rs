@@ -64,6 +64,7 @@ impl Stripes {
             {
                 return;
             }
+            // A read outside a batch times its own hedge delay.
             match delay {
                 Some(delay) => tokio::time::sleep(delay).await,
                 None => std::future::pending().await,

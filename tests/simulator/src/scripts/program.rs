@@ -337,7 +337,7 @@ impl Program<'_> {
         Ok(ino)
     }
 
-    /// Opens a file anew with `O_CREAT`. One that exists is only looked up.
+    /// Opens a file again with `O_CREAT`. One that exists is only looked up.
     async fn touch(&self, path: &str) -> Done {
         self.close(&self.key(path)).await?;
         let place = self.place(path).await?;
@@ -360,7 +360,7 @@ impl Program<'_> {
         Ok(())
     }
 
-    /// Opens a file anew and locks it. Gives up after `wait`.
+    /// Opens a file again and locks it. Gives up after `wait`.
     async fn lock(&self, path: &str, mode: LockMode, wait: Duration) -> Done {
         self.close(&self.key(path)).await?;
         let (ino, handle) = (self.open(path, false).await?, unique());
