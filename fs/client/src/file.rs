@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use forebay_cache::{ByInode, WriteBuffer};
 use forebay_erasure::compress::Backoff;
-use forebay_meta::RangeSet;
 use forebay_types::{Attr, ByteRange, InodeId, LifetimeClass, Timestamp};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
@@ -26,7 +25,7 @@ use crate::loss::Losses;
 use crate::read::extent_budget::ExtentBudget;
 use crate::read::extent_cache::ExtentCache;
 use crate::write::{MergeQueue, RangeWrites};
-use crate::write_back::{CloseQueue, Prewritten};
+use crate::write_back::{CloseQueue, Padding, Prewritten};
 
 /// The mutable state of a file.
 #[derive(Default)]
@@ -36,7 +35,7 @@ pub(crate) struct FileState {
     /// Data being flushed. Reads are still served from it, if it was acknowledged.
     pub flushing: Option<Arc<WriteBuffer>>,
     /// The bytes of both that only fill up mapped pages. The file has them already.
-    pub padding: RangeSet,
+    pub padding: Padding,
     /// The acknowledged data of both, for a recovery.
     pub journaled: JournaledWrites,
     /// Whether `flushing` is a write that has not returned. A limit may refuse it, so nothing may see its data or its size.
@@ -256,8 +255,8 @@ impl FileState {
     pub fn unsent_bytes(&self) -> u64 {
         let data_bytes = self.dirty.bytes() + self.acknowledged_flush().map_or(0, WriteBuffer::bytes);
         let journal_bytes = self.journaled.memory_bytes().saturating_sub(data_bytes);
-        // A range of padding is in a tree, and twice in the journal.
-        let padding_bytes = if data_bytes > 0 { 64 * self.padding.len() as u64 } else { 0 };
+        // The journal has the padding twice more.
+        let padding_bytes = if data_bytes > 0 { 3 * self.padding.memory_bytes() } else { 0 };
         self.dirty.memory_bytes().saturating_sub(self.prewritten_bytes).max(journal_bytes) + padding_bytes
     }
 

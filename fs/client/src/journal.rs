@@ -155,7 +155,7 @@ pub(crate) struct WriteEntry {
     pub appends: bool,
     pub has_range_lease: bool,
     /// The bytes of mapped pages that no application has stored.
-    pub padding: Vec<forebay_types::ByteRange>,
+    pub padding: crate::write_back::Padding,
     pub request: Option<u64>,
 }
 

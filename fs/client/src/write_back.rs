@@ -7,6 +7,7 @@
 mod buffering;
 mod close_queue;
 mod flush_batch;
+mod padding;
 mod run_bounded;
 mod shared_stripe;
 mod snapshot_flush;
@@ -27,6 +28,7 @@ use futures::future::BoxFuture;
 pub(crate) use self::close_queue::CloseQueue;
 pub(crate) use self::flush_batch::Pieces;
 use self::flush_batch::{FlushBatch, ranges_of};
+pub(crate) use self::padding::Padding;
 pub(crate) use self::stream::Prewritten;
 pub use self::stripes::Written;
 use crate::dedup::{Claim, Deduplicator};
@@ -206,7 +208,7 @@ impl WriteBack {
         }
         let mut left = vec![(*flush_batch.buffer).clone()];
         while let Some(mut data) = left.pop() {
-            let padding = flush_batch.padding(ranges_of(&data));
+            let padding = flush_batch.padding(ranges_of(&data), limits::EXTENTS_PER_MESSAGE + 1);
             // Each hole takes memory, so a buffer gets only so many at a time.
             if padding.len() <= limits::EXTENTS_PER_MESSAGE {
                 padding.into_iter().for_each(|range| data.remove(range));
@@ -291,7 +293,7 @@ impl WriteBack {
         let mut is_whole =
             extents.iter().all(|extent| extent.range.end() <= from || extent.range.offset.max(from) >= unsent);
         let writer =
-            if flush_batch.padding(extents.iter().map(|it| it.range)).is_empty() { Cred::ROOT } else { PADDED };
+            if flush_batch.padding(extents.iter().map(|it| it.range), 1).is_empty() { Cred::ROOT } else { PADDED };
         for (part, cred) in [(ByteRange::between(0, from), writer), (ByteRange::between(unsent, TO_END), APPENDER)] {
             let extents = Vec::from_iter(extents.iter().filter_map(|extent| extent.clip(part)));
             let Some(size_at_least) = extents.last().map(|last| last.range.end()) else { continue };

@@ -120,6 +120,28 @@ fails(os.fsync, part), fails(os.fsync, whole), fails(os.fsync, cut), os.fsync(ke
 }
 
 #[test]
+fn dense_mapped_stores_do_not_conflict_with_the_bytes_between_them() {
+    let at = start();
+    at.lab.expect_logged(provoked::CLIENT_OUTAGE);
+    with_two_mounts(
+        &at,
+        r#"
+file, count = create(A / "flags"), 16384
+os.write(file, b".." * count), os.fsync(file)
+stores = mmap.mmap(file, 0)
+stores[::2] = b"a" * count
+# The kernel writes the pages back, and the client keeps them.
+import ctypes
+assert ctypes.CDLL(None).sync_file_range(file, ctypes.c_int64(0), ctypes.c_int64(0), 7) == 0
+with paused():
+    patch(B / "flags", 1, b"b"), patch(B / "flags", 2 * count - 3, b"b")
+stores.flush(), os.fsync(file)
+assert (B / "flags").read_bytes() == b"ab" + b"a." * (count - 3) + b"aba."
+"#,
+    );
+}
+
+#[test]
 fn a_conflict_drops_only_its_bytes_and_is_reported_everywhere() {
     let at = start();
     at.lab.expect_logged(provoked::CLIENT_OUTAGE);

@@ -149,8 +149,8 @@ impl JournaledWrites {
             let (start, end) = (offset.max(kept.start), (offset + write.len()).min(kept.end));
             if start < end {
                 let mut rest = write.record.data().slice((start - offset) as usize..(end - offset) as usize);
-                let padding = write.entry.padding.iter().filter_map(|it| it.intersect(ByteRange::between(start, end)));
-                let entry = WriteEntry { offset: start, padding: padding.collect(), ..write.entry };
+                let padding = write.entry.padding.part([ByteRange::between(start, end)]);
+                let entry = WriteEntry { offset: start, padding, ..write.entry };
                 self.insert(order, (entry, None), &mut rest);
             }
         }

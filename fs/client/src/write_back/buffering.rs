@@ -1,15 +1,14 @@
 //! Takes data into the buffers, and makes writers wait while too much of it is dirty.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use forebay_meta::RangeSet;
-use forebay_types::{ByteRange, InodeId, LeaseMode, limits};
+use forebay_types::{ByteRange, InodeId, LeaseMode};
 use tokio::time::Instant;
 
-use super::{FLUSH_AT_BYTES, TO_END, WriteBack};
+use super::flush_batch::ranges_of;
+use super::{FLUSH_AT_BYTES, Padding, TO_END, WriteBack};
 use crate::ClientError;
 use crate::dedup::{Author, Authors};
 use crate::file::{File, FileState, Touch, wall_clock};
@@ -21,35 +20,6 @@ const FILE_PART_OF_DIRTY_LIMIT: u64 = 8;
 
 const FILE_DIRTY_LIMIT_BYTES: (u64, u64) = (32 << 20, 128 << 20);
 
-/// The runs of mapped pages that applications have stored to: exactly the changed bytes, if those are at most `room` runs.
-///
-/// A store leaves some bytes of a number as they were, and a large array must not become an extent per number. So
-/// otherwise a run goes on while each word of 8 bytes has a change.
-fn stored_runs(before: &[u8], after: &[u8], room: usize) -> Vec<Range<usize>> {
-    const WORD: usize = 8;
-    let mut runs: Vec<Range<usize>> = Vec::new();
-    for (word, (before, after)) in before.chunks(WORD).zip(after.chunks(WORD)).enumerate() {
-        let differs = |at: &usize| before[*at] != after[*at];
-        let Some(last) = (before != after).then(|| (0..after.len()).rfind(differs)).flatten() else { continue };
-        let (start, end) = (word * WORD, word * WORD + last + 1);
-        match runs.last_mut() {
-            Some(run) if run.end + WORD > start => run.end = end,
-            _ => runs.push(start + (0..last).find(differs).unwrap_or(last)..end),
-        }
-    }
-    let mut exact: Vec<Range<usize>> = Vec::new();
-    for at in runs.iter().cloned().flatten().filter(|at| before[*at] != after[*at]) {
-        match exact.last_mut() {
-            Some(run) if run.end == at => run.end += 1,
-            _ => exact.push(at..at + 1),
-        }
-        if exact.len() > room {
-            return runs;
-        }
-    }
-    exact
-}
-
 impl WriteBack {
     /// [`Self::buffer_data`] for mapped pages, with what they held before the stores.
     pub(crate) fn buffer_pages(
@@ -58,19 +28,11 @@ impl WriteBack {
         offset: u64,
         (before, after): (&[u8], Bytes),
     ) -> u64 {
-        let (range, mut padding) = (ByteRange::new(offset, after.len() as u64), RangeSet::default());
+        let mut padding = Padding::unchanged(offset, before, &after);
         // Bytes that are buffered already remain what they are.
-        state.padding.within(range).for_each(|part| padding.insert(part));
-        let mut gap = offset;
-        for (at, piece) in state.unstored(range).pieces() {
-            padding.insert(ByteRange::between(gap, at));
-            gap = at + piece.len() as u64;
-        }
-        padding.insert(ByteRange::between(gap, range.end()));
-        for run in stored_runs(before, &after, limits::EXTENTS_PER_MESSAGE.saturating_sub(state.padding.len())) {
-            padding.remove(ByteRange::new(offset + run.start as u64, run.len() as u64));
-        }
-        self.buffer_padded((ino, state), (offset, false), (None, after), padding.ranges().collect())
+        let buffered = state.unstored(ByteRange::new(offset, after.len() as u64));
+        ranges_of(&buffered).for_each(|range| padding.keep_common(&state.padding, range));
+        self.buffer_padded((ino, state), (offset, false), (None, after), padding)
     }
 
     /// [`Self::buffer_write`] for data that is no append.
@@ -90,7 +52,7 @@ impl WriteBack {
         at: (u64, bool),
         data: (Option<Author>, Bytes),
     ) -> u64 {
-        self.buffer_padded(file, at, data, Vec::new())
+        self.buffer_padded(file, at, data, Padding::default())
     }
 
     /// [`Self::buffer_write`] for data with [padding](FileState::padding).
@@ -99,13 +61,13 @@ impl WriteBack {
         (ino, state): (InodeId, &mut FileState),
         (offset, appends): (u64, bool),
         (author, mut data): (Option<Author>, Bytes),
-        padding: Vec<ByteRange>,
+        padding: Padding,
     ) -> u64 {
         let before = state.dirty.bytes();
         state.unleased_since_ms = state.replays_since_ms();
         let range = ByteRange::new(offset, data.len() as u64);
-        state.padding.remove(range);
-        padding.iter().for_each(|part| state.padding.insert(*part));
+        state.padding.keep_common(&padding, range);
+        state.padding.add_from(&padding, range);
         state.touch = state.touch.with_write(range, appends);
         state.touch.at = Some(wall_clock());
         let Touch { at, drop_privileges, .. } = state.touch;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use forebay_cache::WriteBuffer;
-use forebay_meta::RangeSet;
 use forebay_types::ByteRange;
 use tokio::time::Instant;
 
@@ -107,11 +106,11 @@ impl FlushBatch<'_> {
         self.file.times_lost() == self.lost
     }
 
-    /// The [padding](FileState::padding) in these ranges of its data.
-    pub fn padding(&self, ranges: impl Iterator<Item = ByteRange>) -> Vec<ByteRange> {
+    /// At most `most` runs of the [padding](FileState::padding) in these ranges of its data.
+    pub fn padding(&self, ranges: impl Iterator<Item = ByteRange>, most: usize) -> Vec<ByteRange> {
         let state = self.file.lock();
         let has_any = self.through.is_none() && !state.padding.is_empty();
-        ranges.take_while(|_| has_any).flat_map(|range| state.padding.within(range)).collect()
+        ranges.take_while(|_| has_any).flat_map(|range| state.padding.within(range)).take(most).collect()
     }
 
     /// Ends the flush: the data is committed, or no longer needed.
@@ -120,9 +119,7 @@ impl FlushBatch<'_> {
         let mut state = self.file.lock();
         state.known.clear();
         if !state.padding.is_empty() {
-            let still_dirty = Vec::from_iter(ranges_of(&state.dirty).flat_map(|range| state.padding.within(range)));
-            state.padding = RangeSet::default();
-            still_dirty.into_iter().for_each(|range| state.padding.insert(range));
+            state.padding = state.padding.part(ranges_of(&state.dirty));
         }
         if self.through.is_none() {
             state.journaled.end_flush();
