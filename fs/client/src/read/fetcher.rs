@@ -147,6 +147,10 @@ impl Fetcher {
         if let Some(known) = Box::pin(self.fetch_planned(file, range)).await? {
             return Ok(known);
         }
+        // They would not be kept, and looking ahead in a fragmented file costs each read thousands of extents.
+        if file.lock().flushing.is_some() {
+            return self.fetch_extents(file.ino, range).await;
+        }
         let begin = window(range);
         let mut known = self.fetch_extents(file.ino, ahead(begin, range)).await?;
         if !known.cover(range) {
