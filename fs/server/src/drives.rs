@@ -29,7 +29,7 @@ use forebay_net::{PeerInfo, Role};
 use forebay_storage::drive::{self, Drive, DriveError, IoEngine, OpenDrive, OpenError, ReadRings};
 use forebay_types::{DriveId, Epoch, Uuid, limits};
 use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, DriveStats};
-use forebay_wire::map::DriveEntry;
+use forebay_wire::map::{ClusterMap, DriveEntry};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 use self::cache::{ChunkCache, Readers};
@@ -170,12 +170,6 @@ impl Drives {
         let map = self.map.get();
         let group = map.group(stripe.pg());
         group.is_some_and(|group| group.drives.get(usize::from(index)) == Some(&drive) && group.moving(index).is_none())
-    }
-
-    /// Whether the drive is a current or previous holder of the chunk's slot, according to this host's map.
-    fn may_have(&self, drive: DriveId, (stripe, index): ChunkKey) -> bool {
-        let map = self.map.get();
-        map.group(stripe.pg()).is_none_or(|group| group.holders(index).any(|holder| holder == drive))
     }
 
     /// Erases chunks of slots that the drive does not hold in the map of `epoch`. Returns `false` without erasing if
@@ -367,6 +361,11 @@ impl Drives {
             close(id, &slot).await;
         }
     }
+}
+
+/// Whether the drive is a current or previous holder of the chunk's slot.
+fn may_have(map: &ClusterMap, drive: DriveId, (stripe, index): ChunkKey) -> bool {
+    map.group(stripe.pg()).is_none_or(|group| group.holders(index).any(|holder| holder == drive))
 }
 
 /// Builds the reply to a read.

@@ -6,31 +6,32 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use forebay_direct::BufferPool;
 use forebay_drive::ChunkKey;
-use forebay_storage::drive::Drive;
+use forebay_storage::drive::{Drive, InlineBatch};
 use forebay_types::{DriveId, limits};
 use forebay_wire::chunk::{ChunkError, ChunkReply, GETS_PER_BATCH, GetChunk};
+use forebay_wire::map::ClusterMap;
 use futures::future::join_all;
 
 use super::cache::{Blocks, Lookup, RecordRange};
-use super::{Drives, chunk_error};
+use super::{Drives, chunk_error, may_have};
+
+/// Returns the chunk and the blocks of a request, if its drive may serve them.
+fn range_of(map: &ClusterMap, get: &GetChunk) -> Result<(ChunkKey, Range<u32>), ChunkError> {
+    let GetChunk { drive, stripe, index, first_block, blocks } = *get;
+    let end = first_block.checked_add(blocks).filter(|_| blocks > 0);
+    let Some(end) = end else {
+        return Err(ChunkError::Invalid { reason: format!("{blocks} blocks from {first_block} on") });
+    };
+    if !may_have(map, drive, (stripe, index)) {
+        return Err(ChunkError::NotFound { drive, stripe, index });
+    }
+    Ok(((stripe, index), first_block..end))
+}
 
 impl Drives {
-    /// Returns the chunk and the blocks of a request, if its drive may serve them.
-    fn range_of(&self, get: &GetChunk) -> Result<(ChunkKey, Range<u32>), ChunkError> {
-        let GetChunk { drive, stripe, index, first_block, blocks } = *get;
-        let end = first_block.checked_add(blocks).filter(|_| blocks > 0);
-        let Some(end) = end else {
-            return Err(ChunkError::Invalid { reason: format!("{blocks} blocks from {first_block} on") });
-        };
-        if !self.may_have(drive, (stripe, index)) {
-            return Err(ChunkError::NotFound { drive, stripe, index });
-        }
-        Ok(((stripe, index), first_block..end))
-    }
-
     /// Only the read of a named `client` may be served from the cache.
     pub(super) async fn get(&self, get: GetChunk, checked: bool, client: Option<&str>) -> Result<Blocks, ChunkError> {
-        let ((key, blocks), working) = (self.range_of(&get)?, self.working(get.drive)?);
+        let ((key, blocks), working) = (range_of(&self.map.get(), &get)?, self.working(get.drive)?);
         if client.is_some_and(|client| self.readers.note(&get, client)) {
             // Unboxed, it would enlarge the future of every request.
             return Box::pin(self.read_shared(get.drive, &working, key, blocks)).await;
@@ -45,52 +46,30 @@ impl Drives {
             let reason = format!("a batch of {count} ranges with {bytes} bytes");
             return (ChunkReply::Error(ChunkError::Invalid { reason }), Bytes::new());
         }
-        let of_drives: Vec<&[GetChunk]> = gets.chunk_by(|a, b| a.drive == b.drive).collect();
-        let (mut results, mut buffers) = (Vec::with_capacity(count), Vec::new());
-        for (crcs, blocks) in join_all(of_drives.into_iter().map(|gets| self.read_ranges(gets, client))).await {
-            results.extend(crcs);
-            buffers.extend(blocks);
+        if let Some((crcs, payload)) = self.read_inline(self.locate_all(&gets, client), count).await {
+            return (ChunkReply::GotBatch(crcs.into_iter().map(Ok).collect()), payload);
         }
-        if buffers.len() == 1 {
-            return (ChunkReply::GotBatch(results), buffers.remove(0));
-        }
-        let bytes: usize = buffers.iter().map(Bytes::len).sum();
+        let reads = join_all(gets.into_iter().map(|get| self.get(get, false, client))).await;
+        let bytes = reads.iter().flatten().map(|(_, blocks)| blocks.len()).sum();
         let mut payload = BufferPool::global().take(bytes);
-        buffers.iter().for_each(|blocks| payload.extend_from_slice(blocks));
+        reads.iter().flatten().for_each(|(_, blocks)| payload.extend_from_slice(blocks));
         BufferPool::global().count_copy(bytes);
-        (ChunkReply::GotBatch(results), payload.freeze())
+        (ChunkReply::GotBatch(reads.into_iter().map(|read| read.map(|(crcs, _)| crcs)).collect()), payload.freeze())
     }
 
-    /// Reads ranges of one drive. Returns the checksums or the error of each, and the blocks of those that were read.
-    async fn read_ranges(
-        &self,
-        gets: &[GetChunk],
-        client: Option<&str>,
-    ) -> (Vec<Result<Vec<u32>, ChunkError>>, Vec<Bytes>) {
-        if let Some((crcs, payload)) = self.read_together(gets, client).await {
-            return (crcs.into_iter().map(Ok).collect(), vec![payload]);
-        }
-        let reads = join_all(gets.iter().map(|get| self.get(get.clone(), false, client))).await;
-        let buffers = reads.iter().flatten().map(|(_, blocks)| blocks.clone()).collect();
-        (reads.into_iter().map(|read| read.map(|(crcs, _)| crcs)).collect(), buffers)
+    /// Locates all ranges, unless one of them is for the cache or will fail.
+    fn locate_all(&self, gets: &[GetChunk], client: Option<&str>) -> Option<InlineBatch> {
+        let map = self.map.get();
+        let is_shared = |get| client.is_some_and(|client| self.readers.note(get, client));
+        gets.chunk_by(|a, b| a.drive == b.drive).try_fold(InlineBatch::default(), |batch, gets| {
+            let ranges = gets.iter().map(|get| range_of(&map, get).ok().filter(|_| !is_shared(get)));
+            batch.with(&self.working(gets[0].drive).ok()?, ranges)
+        })
     }
 
-    /// Reads ranges of one drive into one buffer, if none is cached or fails.
-    async fn read_together(&self, gets: &[GetChunk], client: Option<&str>) -> Option<(Vec<Vec<u32>>, Bytes)> {
-        let (drive, mut ranges) = (gets.first()?.drive, Vec::with_capacity(gets.len()));
-        for get in gets {
-            let range = self.range_of(get).ok()?;
-            if client.is_some_and(|client| self.readers.note(get, client)) {
-                return None;
-            }
-            ranges.push(range);
-        }
-        self.read_inline(&self.working(drive).ok()?, &ranges).await
-    }
-
-    async fn read_inline(&self, working: &Drive, ranges: &[(ChunkKey, Range<u32>)]) -> Option<(Vec<Vec<u32>>, Bytes)> {
-        let read = working.fetch_inline(self.rings.as_ref()?, ranges).await?;
-        self.inline_reads.fetch_add(ranges.len() as u64, Ordering::Relaxed);
+    async fn read_inline(&self, batch: Option<InlineBatch>, ranges: usize) -> Option<(Vec<Vec<u32>>, Bytes)> {
+        let read = batch?.read(self.rings.as_ref()?).await?;
+        self.inline_reads.fetch_add(ranges as u64, Ordering::Relaxed);
         Some(read)
     }
 
@@ -135,7 +114,8 @@ impl Drives {
         blocks: Range<u32>,
         checked: bool,
     ) -> Result<Blocks, ChunkError> {
-        if !checked && let Some((mut crcs, payload)) = self.read_inline(working, &[(key, blocks.clone())]).await {
+        let locate = || InlineBatch::default().with(working, [Some((key, blocks.clone()))].into_iter());
+        if !checked && let Some((mut crcs, payload)) = self.read_inline(locate(), 1).await {
             return Ok((crcs.remove(0), payload));
         }
         let read = if checked { working.get(key, blocks).await } else { working.fetch(key, blocks).await };

@@ -5,7 +5,7 @@ use forebay_drive::ChunkPut;
 use forebay_types::{DriveId, limits};
 use forebay_wire::chunk::{CHUNKS_PER_BATCH, ChunkError, ChunkReply, PutChunk, Receipt};
 
-use super::{Drives, chunk_error, header};
+use super::{Drives, chunk_error, header, may_have};
 
 impl Drives {
     /// With `spare`, the chunk may use the space that is reserved for rebuilds.
@@ -75,7 +75,7 @@ impl Drives {
             let chunk = put?;
             let key @ (stripe, index) = chunk.key;
             // The writer used an old map. The chunk would be leaked on a drive that may already have been found empty.
-            if chunk.epoch <= self.map.epoch() && !self.may_have(drive, key) {
+            if chunk.epoch <= self.map.epoch() && !may_have(&self.map.get(), drive, key) {
                 return Err(ChunkError::NotItsSlot { drive, stripe, index });
             }
             working.as_ref().map_err(ChunkError::clone)?;

@@ -3,8 +3,10 @@
 //! A table is stored under the sequence number of its record. A drive never uses that number again, so a table cannot
 //! become stale: a chunk that is rewritten or moved gets a new record.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
+
+use rustc_hash::FxHashMap;
 
 /// Maximum number of tables per drive. They take about 11 MiB and cover up to 8 GiB of chunks.
 const TABLES_MAX: usize = 32_768;
@@ -12,7 +14,7 @@ const TABLES_MAX: usize = 32_768;
 /// The CRC32C of each block, by record. The oldest table is evicted first.
 #[derive(Default)]
 pub(super) struct ChecksumCache {
-    tables: HashMap<u64, Vec<u32>>,
+    tables: FxHashMap<u64, Vec<u32>>,
     /// Sequence numbers, oldest first. May include some that were removed since.
     order: VecDeque<u64>,
 }

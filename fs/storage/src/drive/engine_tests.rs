@@ -9,7 +9,7 @@ use forebay_types::{DriveId, Epoch, Geometry, LifetimeClass, PgId, ShardId, Stri
 use super::*;
 use crate::drive::device::{self, Waker};
 use crate::drive::writes::FLUSH_INTERVAL;
-use crate::drive::{Drive, IoEngine, NewDrive, OpenDrive, ReadRings, create};
+use crate::drive::{Drive, InlineBatch, IoEngine, NewDrive, OpenDrive, ReadRings, create};
 
 /// Timeout for things that should happen immediately.
 const SOON: Duration = Duration::from_secs(30);
@@ -262,34 +262,47 @@ async fn a_failed_write_fails_every_chunk_in_it() {
 }
 
 #[tokio::test]
-async fn neighbours_are_read_inline_in_one_operation() {
+async fn ranges_of_several_drives_are_read_inline_into_one_buffer_and_neighbours_in_one_operation() {
     let Ok(rings) = ReadRings::start() else { forebay_skip::skip!("io-uring", "the kernel refuses a ring") };
-    let (bench, chunks) = (Bench::with_segments(2 << 20), batch(1));
-    assert_eq!(bench.drive.put_all(chunks.clone()).await, vec![Ok(()); 4]);
-    let reads = async || bench.drive.stats().await.unwrap().times.reads;
-    let scattered = vec![(2, 5..7), (0, 0..1), (3, 63..64)];
+    // Both drives have their chunks in the same places, and with the same sequence numbers.
+    let drives = [1, 2].map(|n| (Bench::with_segments(2 << 20), batch(n)));
+    for (bench, chunks) in &drives {
+        assert_eq!(bench.drive.put_all(chunks.clone()).await, vec![Ok(()); 4]);
+    }
+    let reads = async |drive: usize| drives[drive].0.drive.stats().await.unwrap().times.reads;
+    let scattered = [vec![(2, 5..7), (0, 0..1), (3, 62..63)], vec![(3, 63..64)]];
+    let whole = [Vec::from_iter((0..4).map(|n| (n, 0..64))), vec![(1, 0..2)]];
     // The second time, the checksums of the scattered ranges are cached.
-    for (wanted, operations) in
-        [(Vec::from_iter((0..4).map(|n| (n, 0..64))), 1), (scattered.clone(), 5), (scattered, 3)]
-    {
-        let (mut ranges, mut crcs, mut payload) = (Vec::new(), Vec::new(), Vec::new());
-        for (n, Range { start, end }) in wanted {
-            let chunk: &ChunkPut = &chunks[n];
-            ranges.push((chunk.key, start as u32..end as u32));
-            crcs.push(chunk.crcs[start..end].to_vec());
-            payload.extend_from_slice(&chunk.payload[start * BLOCK..end * BLOCK]);
+    for (wanted, operations) in [(whole, [1, 1]), (scattered.clone(), [5, 2]), (scattered, [3, 1])] {
+        let (mut crcs, mut payload) = (Vec::new(), Vec::new());
+        for ((_, chunks), ranges) in drives.iter().zip(&wanted) {
+            for (n, Range { start, end }) in ranges.clone() {
+                let chunk: &ChunkPut = &chunks[n];
+                crcs.push(chunk.crcs[start..end].to_vec());
+                payload.extend_from_slice(&chunk.payload[start * BLOCK..end * BLOCK]);
+            }
         }
+        let locate = || {
+            drives.iter().zip(&wanted).try_fold(InlineBatch::default(), |inline, ((bench, chunks), ranges)| {
+                let ranges = ranges.iter().map(|(n, it)| Some((chunks[*n].key, it.start as u32..it.end as u32)));
+                inline.with(&bench.drive, ranges)
+            })
+        };
         let until = Instant::now() + SOON;
         // An inline read declines if the device is late or the drive's thread is busy.
         let (before, read) = loop {
-            assert!(Instant::now() < until, "{ranges:?} is never read inline");
-            let before = reads().await;
-            if let Some(read) = bench.drive.fetch_inline(&rings, &ranges).await {
+            assert!(Instant::now() < until, "{wanted:?} is never read inline");
+            let before = [reads(0).await, reads(1).await];
+            if let Some(inline) = locate()
+                && let Some(read) = inline.read(&rings).await
+            {
                 break (before, read);
             }
         };
-        assert!(read == (crcs, Bytes::from(payload)), "{ranges:?}");
-        assert_eq!(reads().await - before, operations, "{ranges:?}");
+        assert!(read == (crcs, Bytes::from(payload)), "{wanted:?}");
+        assert_eq!([reads(0).await - before[0], reads(1).await - before[1]], operations, "{wanted:?}");
     }
-    assert!(bench.drive.fetch_inline(&rings, &[(chunks[0].key, 0..1), (chunk(1).key, 0..1)]).await.is_none());
+    let (bench, chunks) = &drives[0];
+    let with_a_missing_chunk = [chunks[0].key, chunk(1).key].map(|key| Some((key, 0..1)));
+    assert!(InlineBatch::default().with(&bench.drive, with_a_missing_chunk.into_iter()).is_none());
 }

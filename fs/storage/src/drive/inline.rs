@@ -8,7 +8,6 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use forebay_drive::{BLOCK, BlockSelection, ChunkKey, ChunkPlace, DriveCore};
@@ -16,11 +15,8 @@ use forebay_types::DeviceTimes;
 
 use super::checksums::ChecksumCache;
 use super::engine::Request;
-use super::read_rings::DeviceRead;
+use super::read_rings::{Part, Source};
 use super::{Drive, ReadRings};
-
-/// A read that takes longer is repeated on the drive's thread.
-const PATIENCE: Duration = Duration::from_secs(1);
 
 /// What a drive's thread shares with inline reads.
 pub(super) struct DriveView {
@@ -88,49 +84,69 @@ impl Drive {
         }
         self.ask(|reply| Request::Locate(key, reply)).await.ok()?
     }
+}
 
-    /// [`Self::fetch`] of several ranges on the calling thread. Returns the checksums of each, and all their blocks in
-    /// one buffer. `None` if the caller has to use that function instead.
-    pub async fn fetch_inline(
-        &self,
-        rings: &ReadRings,
-        ranges: &[(ChunkKey, Range<u32>)],
-    ) -> Option<(Vec<Vec<u32>>, Bytes)> {
-        let (view, mut found) = (self.shared.view.upgrade()?, Vec::with_capacity(ranges.len()));
+/// Ranges that are read inline, from any drives, with one submission and into one buffer.
+#[derive(Default)]
+pub struct InlineBatch {
+    /// Each drive, with its part of `ranges`.
+    drives: Vec<(Arc<DriveView>, Range<usize>)>,
+    sources: Vec<Source>,
+    ranges: Vec<Located>,
+}
+
+impl InlineBatch {
+    /// Locates ranges of one drive. `None` if the caller has to use [`Drive::fetch`] instead, also for a range that is
+    /// `None`.
+    pub fn with(mut self, drive: &Drive, ranges: impl Iterator<Item = Option<(ChunkKey, Range<u32>)>>) -> Option<Self> {
+        let (view, source, first) =
+            (drive.shared.view.upgrade()?, self.sources.len().try_into().ok()?, self.ranges.len());
+        self.ranges.reserve(ranges.size_hint().0);
         {
             let core = view.try_core()?;
-            for (key, blocks) in ranges {
-                let wanted = BlockSelection { blocks: blocks.clone(), checked: false };
-                let place = core.locate(*key).filter(|place| wanted.are_in(place.info.chunk_bytes))?;
-                found.push(Located { key: *key, wanted, place, crcs: None });
+            for range in ranges {
+                let (key, blocks) = range?;
+                let wanted = BlockSelection { blocks, checked: false };
+                let place = core.locate(key).filter(|place| wanted.are_in(place.info.chunk_bytes))?;
+                self.ranges.push(Located { source, key, wanted, place, crcs: None });
             }
         }
-        view.find_checksums(&mut found);
+        view.find_checksums(&mut self.ranges[first..]);
+        // The permit bounds the reads that a hung device can hold.
+        let permit = Arc::clone(&drive.shared.turns).try_acquire_owned().ok()?;
+        self.sources.push(Source::new(drive.shared.file.upgrade()?, permit));
+        self.drives.push((view, first..self.ranges.len()));
+        Some(self)
+    }
+
+    /// Returns the checksums of each range, and all their blocks in one buffer. `None` if the caller has to use
+    /// [`Drive::fetch`] instead.
+    pub async fn read(self, rings: &ReadRings) -> Option<(Vec<Vec<u32>>, Bytes)> {
+        let Self { drives, sources, ranges } = self;
         // The buffer has the headers first, so that the blocks of all ranges are consecutive.
-        let header_bytes = found.iter().filter(|range| range.crcs.is_none()).count() * BLOCK;
-        let (mut reads, mut headers_end, mut len) = (Vec::new(), 0, header_bytes);
-        for Located { wanted, place, crcs, .. } in &found {
+        let header_bytes = ranges.iter().filter(|range| range.crcs.is_none()).count() * BLOCK;
+        let (mut parts, mut headers_end, mut len) = (Vec::with_capacity(2 * ranges.len()), 0, header_bytes);
+        for Located { source, wanted, place, crcs, .. } in &ranges {
             if crcs.is_none() {
-                add_read(&mut reads, place.device_offset, &mut headers_end, BLOCK);
+                add_part(&mut parts, (*source, place.device_offset), &mut headers_end, BLOCK);
             }
             let at = place.device_offset + u64::from(1 + wanted.blocks.start) * BLOCK as u64;
-            add_read(&mut reads, at, &mut len, wanted.blocks.len() * BLOCK);
+            add_part(&mut parts, (*source, at), &mut len, wanted.blocks.len() * BLOCK);
         }
-        // The permit bounds the reads that a hung device can hold.
-        let held = (self.shared.file.upgrade()?, Arc::clone(&self.shared.turns).try_acquire_owned().ok()?);
-        let since = Instant::now();
-        let buffer = tokio::time::timeout(PATIENCE, rings.read(held, &reads, len)).await.ok()??;
-        view.reads.fetch_add(reads.len() as u64, Relaxed);
-        view.read_us.fetch_add(reads.len() as u64 * since.elapsed().as_micros() as u64, Relaxed);
-        if !view.are_in_place(&found) {
-            return None;
+        let (buffer, sources) = rings.read(sources, &parts, len).await?;
+        for ((view, own), source) in drives.iter().zip(sources) {
+            view.reads.fetch_add(source.reads, Relaxed);
+            view.read_us.fetch_add(source.time.as_micros() as u64, Relaxed);
+            if !view.are_in_place(&ranges[own.clone()]) {
+                return None;
+            }
         }
         let mut headers = buffer[..header_bytes].chunks(BLOCK);
-        let checksums = found.into_iter().map(|Located { key, wanted, place, crcs }| {
+        let checksums = ranges.into_iter().map(|Located { source, key, wanted, place, crcs }| {
             crcs.or_else(|| {
                 let (crcs, table) = wanted.verify_with_table(key, place.sequence, headers.next()?, &[]).ok()?;
                 if wanted.blocks.start > 0 {
-                    view.checksums().keep(place.sequence, table);
+                    drives[usize::from(source)].0.checksums().keep(place.sequence, table);
                 }
                 Some(crcs)
             })
@@ -141,6 +157,8 @@ impl Drive {
 
 /// A range that is read inline.
 struct Located {
+    /// The index of its drive in the batch.
+    source: u8,
     key: ChunkKey,
     wanted: BlockSelection,
     place: ChunkPlace,
@@ -148,12 +166,12 @@ struct Located {
     crcs: Option<Vec<u32>>,
 }
 
-/// Adds a read of `len` bytes at `at` into the buffer at `to`, and advances `to`. It joins the last read if it can.
-fn add_read(reads: &mut Vec<DeviceRead>, at: u64, to: &mut usize, len: usize) {
-    let follows = |last: &mut DeviceRead| last.at + last.parts.iter().map(|part| part.len() as u64).sum::<u64>() == at;
-    let mut read = reads.pop_if(follows).unwrap_or_else(|| DeviceRead { at, parts: Vec::new() });
-    let start = read.parts.pop_if(|last| last.end == *to).map_or(*to, |last| last.start);
+/// Adds `len` bytes at `at` of a source that go into the buffer at `to`, and advances `to`.
+fn add_part(parts: &mut Vec<Part>, (source, at): (u8, u64), to: &mut usize, len: usize) {
+    let part = Part { source, at, to: *to..*to + len };
     *to += len;
-    read.parts.push(start..*to);
-    reads.push(read);
+    match parts.last_mut() {
+        Some(last) if last.is_followed_by(&part) && last.to.end == part.to.start => last.to.end = *to,
+        _ => parts.push(part),
+    }
 }

@@ -51,6 +51,7 @@ pub use device::IoEngine;
 pub use error::{DriveError, OpenError};
 pub use file::{NewDrive, SuperblockReader, adopt, check_unclaimed, create, inspect};
 pub use forebay_drive::{ChunkInfo, ChunkKey, ChunkPut, CoreStats, RecoveryReport, Superblock};
+pub use inline::InlineBatch;
 pub use read_rings::ReadRings;
 pub use rows::forget_rows;
 
