@@ -5,7 +5,7 @@
 //! not executed; afterwards, the outcome is unknown.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -203,6 +203,10 @@ pub struct Connection {
 struct Shared {
     address: String,
     waiting: Mutex<Waiting>,
+    /// Set with [`Waiting::closed`], to be read without the lock.
+    is_closed: AtomicBool,
+    /// Whether a call has ever had a landing.
+    has_landings: AtomicBool,
     /// Becomes true when the connection closes.
     ended: watch::Sender<bool>,
 }
@@ -246,7 +250,8 @@ impl Connection {
         let Connected { halves: (read, write), them, version, link_key, .. } = connected;
         let send_queue = Arc::new(SendQueue::new(write));
         let ended = watch::Sender::new(false);
-        let shared = Arc::new(Shared { address: address.to_owned(), waiting: Mutex::default(), ended });
+        let (waiting, is_closed, has_landings) = Default::default();
+        let shared = Arc::new(Shared { address: address.to_owned(), waiting, is_closed, has_landings, ended });
         let reader = tokio::spawn(read_replies(read.into_frames(version), shared.clone()));
         let writer = tokio::spawn(write_requests(send_queue.clone(), shared.clone()));
         let tasks = [reader.abort_handle(), writer.abort_handle()];
@@ -289,7 +294,7 @@ impl Connection {
     /// Whether requests can still be sent.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.shared.lock().closed.is_none()
+        !self.shared.is_closed.load(Ordering::Acquire)
     }
 
     /// Waits until the connection has closed or is dropped.
@@ -429,7 +434,10 @@ impl Waiter<'_> {
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        self.remove();
+        // The entry has left the table before its reply was passed on.
+        if !self.answer.is_terminated() {
+            self.remove();
+        }
     }
 }
 
@@ -456,6 +464,9 @@ impl Shared {
         if let Some(reason) = &waiting.closed {
             return Err(self.not_sent(reason.clone()));
         }
+        if landing.is_some() {
+            self.has_landings.store(true, Ordering::Release);
+        }
         waiting.callers.insert(id, Caller { answer: sender, sent: false, landing });
         Ok(answer)
     }
@@ -471,6 +482,7 @@ impl Shared {
             return;
         }
         waiting.closed = Some(reason.to_owned());
+        self.is_closed.store(true, Ordering::Release);
         self.ended.send_replace(true);
         for (_, caller) in waiting.callers.drain() {
             // The caller may have stopped waiting.
@@ -480,8 +492,9 @@ impl Shared {
 }
 
 async fn write_requests(send_queue: Arc<SendQueue<Queued>>, shared: Arc<Shared>) {
-    let error = send_queue.run().await;
-    shared.close(&format!("connection lost: {error}"));
+    if let Err(error) = send_queue.run().await {
+        shared.close(&format!("connection lost: {error}"));
+    }
 }
 
 async fn read_replies(mut from: FrameReader<ReadHalf>, shared: Arc<Shared>) {
@@ -505,7 +518,8 @@ async fn read_reply(from: &mut FrameReader<ReadHalf>, shared: &Shared) -> Result
     if pending.header.kind != Kind::Reply {
         return Err(FrameError::Field { field: "kind", value: pending.header.kind as u64 }.into());
     }
-    let landing = if pending.header.payload_bytes > 0 { shared.landing(pending.header.request_id) } else { None };
+    let may_land = pending.header.payload_bytes > 0 && shared.has_landings.load(Ordering::Acquire);
+    let landing = if may_land { shared.landing(pending.header.request_id) } else { None };
     let (body, payload) = match landing {
         Some(landing) => from.parts_in_place(&pending, &landing).await?,
         None => from.parts(&pending).await?,

@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use forebay_direct::BufferPool;
 use forebay_types::limits;
 use forebay_wire::frame::{FrameError, HEADER_BYTES, Header, Kind, Service};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
+use tokio::io::{AsyncRead, AsyncReadExt, Interest};
 use tokio::time::timeout;
 
 use crate::in_place::Landing;
@@ -63,9 +63,14 @@ impl Frame {
         Ok(Self { header: header.encode(version, &body), body: body.into(), payload })
     }
 
+    /// The buffers of its payload.
+    pub(crate) fn buffers(&self) -> &[Bytes] {
+        self.payload.buffers()
+    }
+
     /// Its non-empty parts, in wire order.
     fn parts(&self) -> impl Iterator<Item = &[u8]> {
-        let payload = self.payload.buffers().iter().map(|buffer| &buffer[..]);
+        let payload = self.buffers().iter().map(|buffer| &buffer[..]);
         [&self.header[..], &self.body].into_iter().chain(payload).filter(|part| !part.is_empty())
     }
 
@@ -100,24 +105,6 @@ pub(crate) fn unwritten<'a, 's>(
     });
     let used = slices.iter_mut().zip(left).map(|(slice, part)| *slice = part).count();
     &slices[..used]
-}
-
-/// Writes frames with as few system calls as the socket allows.
-pub(crate) async fn write_frames<'a, W: AsyncWrite + Unpin>(
-    io: &mut W,
-    frames: impl Iterator<Item = &'a Frame> + Clone,
-) -> io::Result<()> {
-    let mut slices = [IoSlice::new(&[]); SLICES_PER_WRITE];
-    let (mut written, all) = (0, frames.clone().map(Frame::len).sum::<usize>());
-    let stalled = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer stopped accepting data");
-    while written < all {
-        let left = unwritten(frames.clone(), written, &mut slices);
-        match timeout(STALL, io.write_vectored(left)).await.map_err(stalled)?? {
-            0 => return Err(io::ErrorKind::WriteZero.into()),
-            more => written += more,
-        }
-    }
-    timeout(STALL, io.flush()).await.map_err(stalled)?
 }
 
 /// Why no frame could be read.
@@ -301,4 +288,4 @@ pub(crate) fn cut_short() -> io::Error {
 
 #[cfg(test)]
 #[path = "frame_io_tests.rs"]
-mod tests;
+pub(crate) mod tests;

@@ -1,4 +1,5 @@
 use forebay_wire::VERSION;
+use tokio::io::AsyncWriteExt;
 
 use super::*;
 
@@ -10,6 +11,15 @@ fn frame(id: u64, body: usize, payload: usize) -> Frame {
     Frame::new(VERSION, Service::Chunk, Kind::Request, id, Duration::ZERO, vec![id as u8; body], payload).unwrap()
 }
 
+/// The bytes of `frames` in a clear stream.
+pub(crate) fn encoded(frames: &[Frame]) -> Vec<u8> {
+    let (mut raw, mut slices) = (Vec::new(), [IoSlice::new(&[]); SLICES_PER_WRITE]);
+    while let left @ [_, ..] = unwritten(frames.iter(), raw.len(), &mut slices) {
+        left.iter().for_each(|slice| raw.extend_from_slice(slice));
+    }
+    raw
+}
+
 #[tokio::test]
 async fn frames_of_every_size_round_trip() {
     let (mut near, far) = tokio::io::duplex(5000);
@@ -17,7 +27,7 @@ async fn frames_of_every_size_round_trip() {
     let frames: Vec<Frame> =
         sizes.iter().enumerate().map(|(i, (body, payload))| frame(i as u64, *body, *payload)).collect();
     let write = async {
-        write_frames(&mut near, frames.iter()).await.unwrap();
+        near.write_all(&encoded(&frames)).await.unwrap();
         drop(near);
     };
     let read = async {
@@ -35,8 +45,7 @@ async fn frames_of_every_size_round_trip() {
 
 #[tokio::test]
 async fn corrupt_or_truncated_frames_are_errors() {
-    let mut raw = Vec::new();
-    write_frames(&mut raw, [frame(1, 100, 5000)].iter()).await.unwrap();
+    let mut raw = encoded(&[frame(1, 100, 5000)]);
     for cut in [1, HEADER_BYTES, HEADER_BYTES + 99, HEADER_BYTES + 100, raw.len() - 1] {
         let mut from = FrameReader::new(&raw[..cut], VERSION, None);
         let end = async {

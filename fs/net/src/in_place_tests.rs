@@ -8,7 +8,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
 use super::*;
-use crate::frame_io::{Frame, write_frames};
+use crate::frame_io::Frame;
+use crate::frame_io::tests::encoded;
 use crate::socket::{TcpListener, TcpStream};
 
 const PAYLOAD_BYTES: usize = 40_000;
@@ -45,8 +46,7 @@ async fn nothing_is_written_after_the_caller_has_left_and_the_next_reply_is_inta
 
     let payload: Bytes = (0..PAYLOAD_BYTES).map(|n| (n % 251) as u8).collect();
     let frame = Frame::new(VERSION, Service::Chunk, Kind::Reply, 1, Duration::ZERO, vec![7], payload.clone()).unwrap();
-    let mut raw = Vec::new();
-    write_frames(&mut raw, [frame].iter()).await.unwrap();
+    let raw = encoded(&[frame]);
     let memory = Arc::new(Appended(watch::Sender::new(Vec::new())));
     let guard = LandingGuard::new(Destination { memory: memory.clone(), at: 0 }, PAYLOAD_BYTES);
     let (landing, mut written) = (guard.0.clone(), memory.0.subscribe());

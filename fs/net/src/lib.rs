@@ -40,6 +40,7 @@ pub mod simulation;
 mod socket;
 mod stream;
 mod tls;
+mod zero_copy;
 
 pub use address::{DEFAULT_PORT, host_address};
 pub use call::{
@@ -54,3 +55,4 @@ pub use payload::Payload;
 pub use peer::Peer;
 pub use rdma::{ChunkTraffic, RdmaMode, RdmaPort, RdmaRequired, ServedChunks};
 pub use server::{ClearChunks, Handler, PeerInfo, Rejection, Server, ServerLimits};
+pub use zero_copy::zero_copy_bytes;

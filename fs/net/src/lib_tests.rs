@@ -1,6 +1,7 @@
 //! Both ends of a connection against a scripted peer of release 0.4.0. The script has its own copy of that release's
 //! constants and layouts, so a change to the real ones fails here.
 
+use std::io::{ErrorKind, IoSlice};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,6 +58,17 @@ pub(crate) async fn dial(
     connected.map_err(|(tls::Failure::NoTls(error) | tls::Failure::Other(error))| error)
 }
 
+/// Writes bytes that need not be frames.
+pub(crate) async fn write_all(to: &WriteHalf, mut bytes: &[u8]) {
+    while !bytes.is_empty() || to.has_unsent() {
+        to.writable().await.unwrap();
+        match to.try_write(&[IoSlice::new(bytes)], std::iter::empty()) {
+            Ok(written) => bytes = &bytes[written..],
+            Err(error) => assert_eq!(error.kind(), ErrorKind::WouldBlock),
+        }
+    }
+}
+
 async fn read(stream: &mut (impl AsyncRead + Unpin), len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     stream.read_exact(&mut bytes).await.unwrap();
@@ -90,11 +102,10 @@ async fn old_host(listener: &TcpListener) -> TlsStream {
     old_accept(listener).await.expect("the second attempt has version 21")
 }
 
-async fn send(stream: &mut (impl AsyncWriteExt + Unpin), kind: Kind, request_id: u64, body: &[u8]) {
+fn frame(kind: Kind, request_id: u64, body: &[u8]) -> Vec<u8> {
     let body_bytes = body.len() as u32;
     let header = Header { service: Service::Cluster, kind, request_id, body_bytes, payload_bytes: 0, deadline_ms: 0 };
-    stream.write_all(&[&header.encode(21, body)[..], body].concat()).await.unwrap();
-    stream.flush().await.unwrap();
+    [&header.encode(21, body)[..], body].concat()
 }
 
 async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> (Header, Vec<u8>) {
@@ -136,8 +147,8 @@ async fn an_old_client_is_sent_to_tls_and_answered_in_its_version() {
     assert_eq!(told, b"forebay\n\xff\xff");
 
     let connected = dial(&server.local_addr().to_string(), &key(), Purpose::General, 21).await.unwrap();
-    let (mut from, mut to) = connected.halves;
-    send(&mut to, Kind::Request, 5, b"x").await;
+    let (mut from, to) = connected.halves;
+    write_all(&to, &frame(Kind::Request, 5, b"x")).await;
     let (header, body) = receive(&mut from).await;
     assert_eq!((header.kind, header.request_id, body), (Kind::Reply, 5, vec![21, 0]));
 
@@ -164,7 +175,9 @@ async fn an_old_host_gets_only_requests_that_it_knows() {
     let host = async {
         let (header, body) = receive(&mut stream).await;
         assert_eq!(body, forebay_wire::encode(&ClusterRequest::CurrentMap));
-        send(&mut stream, Kind::Reply, header.request_id, &forebay_wire::encode(&ClusterReply::Map(None))).await;
+        let reply = frame(Kind::Reply, header.request_id, &forebay_wire::encode(&ClusterReply::Map(None)));
+        stream.write_all(&reply).await.unwrap();
+        stream.flush().await.unwrap();
     };
     let (reply, ()) = tokio::join!(call_cluster(&peer, &ClusterRequest::CurrentMap, LONG), host);
     assert_eq!(reply, Ok(ClusterReply::Map(None)));

@@ -5,7 +5,7 @@
 
 mod relay;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -44,6 +44,8 @@ struct Shared {
     route: Arc<Route>,
     /// The host that passes requests on while this one cannot be reached.
     relay: Mutex<Weak<Shared>>,
+    /// Whether there has ever been one. It spares all other calls that lock.
+    had_relay: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -69,8 +71,8 @@ impl Peer {
         let route = Route::new(connector.clone(), address.clone(), chunk_lanes.max(1));
         let lanes = if chunk_lanes == 0 { 1 } else { chunk_lanes + 2 };
         let lanes = (0..lanes).map(|_| Lane { state: Mutex::new(State::Idle) }).collect();
-        let (turn, relay) = (AtomicUsize::new(0), Mutex::default());
-        Self { shared: Arc::new(Shared { connector, address, lanes, chunk_lanes, turn, route, relay }) }
+        let (turn, relay, had_relay) = Default::default();
+        Self { shared: Arc::new(Shared { connector, address, lanes, chunk_lanes, turn, route, relay, had_relay }) }
     }
 
     pub(crate) fn route(&self) -> &Arc<Route> {

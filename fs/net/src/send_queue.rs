@@ -20,7 +20,13 @@ pub(crate) trait OutgoingFrame {
     /// The frame.
     fn frame(&self) -> &Frame;
     /// Called just before the frame is written. Returns false if it should no longer be sent.
-    fn leave(&self) -> bool;
+    fn leave(&self) -> bool {
+        true
+    }
+}
+
+fn bytes_of(batch: &[impl OutgoingFrame]) -> usize {
+    batch.iter().map(|item| item.frame().len()).sum()
 }
 
 struct State<T> {
@@ -41,7 +47,7 @@ pub(crate) struct SendQueue<T> {
 
 impl<T> std::fmt::Debug for SendQueue<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Outlet").finish_non_exhaustive()
+        f.debug_struct("SendQueue").finish_non_exhaustive()
     }
 }
 
@@ -58,23 +64,29 @@ impl<T: OutgoingFrame> SendQueue<T> {
     /// Sends or queues an item, after all earlier ones. Returns false if the connection has failed. Never blocks, so
     /// the caller must bound the queue.
     pub fn put(&self, item: T) -> bool {
+        self.put_all(vec![item])
+    }
+
+    /// [`Self::put`] of several items, which share a write.
+    pub fn put_all(&self, mut batch: Vec<T>) -> bool {
         {
             let mut state = self.lock();
             if state.closed {
                 return false;
             }
             if state.busy {
-                state.waiting.push_back(item);
+                state.waiting.extend(batch);
                 return true;
             }
             state.busy = true;
         }
-        let item = vec![item];
+        batch.retain(OutgoingFrame::leave);
         // Ignore an error here; the task gets it again.
-        let written = if item[0].leave() { self.try_write(&item, 0).unwrap_or(0) } else { item[0].frame().len() };
-        let is_unfinished = written < item[0].frame().len() || self.write.has_unsent();
+        let written = if batch.is_empty() { 0 } else { self.try_write(&batch, 0).unwrap_or(0) };
+        let is_unfinished = written < bytes_of(&batch) || self.write.has_unsent();
+        let begun = is_unfinished.then_some((batch, written));
         let mut state = self.lock();
-        state.begun = is_unfinished.then_some((item, written));
+        state.begun = begun;
         state.busy = state.begun.is_some() || !state.waiting.is_empty();
         if state.busy {
             self.work.notify_one();
@@ -105,17 +117,27 @@ impl<T: OutgoingFrame> SendQueue<T> {
         self.lock().waiting.len()
     }
 
-    /// The connection's task: writes queued frames until the connection fails.
-    pub async fn run(&self) -> io::Error {
+    /// Makes [`Self::run`] return when it has written all items. No put may be running.
+    pub fn finish(&self) {
+        self.lock().closed = true;
+        self.work.notify_one();
+    }
+
+    /// The connection's task: writes queued frames until the connection fails or the queue is finished.
+    pub async fn run(&self) -> io::Result<()> {
         loop {
             self.work.notified().await;
+            let is_finished = self.lock().closed;
             while let Some((batch, written)) = self.next() {
                 if let Err(error) = self.write_all(&batch, written).await {
                     let mut state = self.lock();
                     state.closed = true;
                     state.waiting.clear();
-                    return error;
+                    return Err(error);
                 }
+            }
+            if is_finished {
+                return Ok(());
             }
         }
     }
@@ -142,7 +164,7 @@ impl<T: OutgoingFrame> SendQueue<T> {
     }
 
     async fn write_all(&self, batch: &[T], mut written: usize) -> io::Result<()> {
-        let all: usize = batch.iter().map(|item| item.frame().len()).sum();
+        let all = bytes_of(batch);
         while written < all || self.write.has_unsent() {
             let step = if written < all { self.try_write(batch, written) } else { self.write.try_flush().map(|()| 0) };
             match step {
@@ -161,6 +183,7 @@ impl<T: OutgoingFrame> SendQueue<T> {
     /// Writes as much of the batch as the socket accepts without blocking, starting at byte `from`.
     fn try_write(&self, batch: &[T], from: usize) -> io::Result<usize> {
         let mut slices = [IoSlice::new(&[]); SLICES_PER_WRITE];
-        self.write.try_write_vectored(unwritten(batch.iter().map(T::frame), from, &mut slices))
+        let frames = batch.iter().map(T::frame);
+        self.write.try_write(unwritten(frames.clone(), from, &mut slices), frames.flat_map(Frame::buffers))
     }
 }

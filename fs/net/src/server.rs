@@ -1,8 +1,9 @@
 //! A host's RPC server: authenticates peers and passes their requests to a [`Handler`].
 //!
-//! Each connection has a reader, which spawns a task for every request, and a writer, which sends ready replies in
-//! batches. A connection at its limit of requests or bytes in flight is not read until a reply has been written, so a
-//! peer that does not read its replies stalls only itself.
+//! A connection's task reads the requests, and runs those for chunks that have no payload: they are mostly gets, which
+//! cost less than a task would. Their replies share a write if they are ready together. Every other request may keep a
+//! thread busy, and gets a task. A connection at its limit of requests or bytes in flight is not read until a reply has
+//! been written, so a peer that does not read its replies stalls only itself.
 //!
 //! A request that has been read runs to completion even if its connection closes. It is cancelled only when the grace
 //! period of [`Server::shutdown`] ends or the server is dropped.
@@ -11,24 +12,30 @@ mod handler;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_wire::frame::rdma::Offer;
 use forebay_wire::frame::{FrameError, Header, Kind, Service};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 pub use self::handler::{ClearChunks, Handler, PeerInfo, Rejection};
-use crate::frame_io::{FRAMES_PER_WRITE, Frame, FrameReader, ReadError, write_frames};
+use crate::frame_io::{Frame, FrameReader, ReadError};
 use crate::handshake::{self, Accepted, Endpoint, Purpose, Refusal, Role};
 use crate::key::ClusterKey;
 use crate::rdma::RdmaPort;
+use crate::send_queue::{OutgoingFrame, SendQueue};
 use crate::socket::{TcpListener, TcpStream};
-use crate::stream::{ReadHalf, WriteHalf};
+use crate::stream::ReadHalf;
 use crate::{socket, tls};
 
 /// How long a closing connection waits for the peer to read the last data sent.
@@ -53,6 +60,13 @@ pub struct ServerLimits {
     pub handshake_deadline: Duration,
     /// Maximum number of connections. Further ones wait to be accepted.
     pub connections: usize,
+}
+
+impl ServerLimits {
+    /// [`Self::bytes_per_connection`], as far as a semaphore can grant it at once.
+    fn permit_bytes(self) -> u32 {
+        u32::try_from(self.bytes_per_connection).unwrap_or(u32::MAX)
+    }
 }
 
 impl Default for ServerLimits {
@@ -235,29 +249,53 @@ struct Outgoing {
     _permits: RequestPermits,
 }
 
+impl OutgoingFrame for Outgoing {
+    fn frame(&self) -> &Frame {
+        &self.frame
+    }
+}
+
 struct RequestPermits {
     _request: OwnedSemaphorePermit,
     _bytes: OwnedSemaphorePermit,
+}
+
+/// A request that has been read.
+struct IncomingRequest {
+    header: Header,
+    body: Bytes,
+    payload: Bytes,
+    permits: RequestPermits,
 }
 
 /// State shared by the tasks of one connection.
 struct ConnectionState {
     peer: Arc<PeerInfo>,
     shared: Arc<Shared>,
-    answers: mpsc::Sender<Outgoing>,
+    /// The writer's task owns the queue, so the peer gets a FIN when that ends.
+    replies: Weak<SendQueue<Outgoing>>,
     /// Signals the reader that the connection is unusable.
-    broken: Arc<Notify>,
+    broken: Notify,
+    /// The permits for requests in flight, and for their bytes.
+    requests: Arc<Semaphore>,
+    bytes: Arc<Semaphore>,
     /// The address of this host that the peer connected to.
     reached: IpAddr,
     /// The secret with which both ends prove an RDMA link.
     link_key: ClusterKey,
-    /// Dropping it ends the RDMA links that were offered on this connection.
-    open: watch::Sender<()>,
     /// Whether a clear RDMA link may have been offered on it.
     has_clear_links: AtomicBool,
     purpose: Purpose,
     /// Whether its frames are in clear text.
     is_clear: bool,
+}
+
+/// The work that a connection has begun.
+struct Running<'a> {
+    /// The requests that run in the connection's task, and one future that is never ready. A set that has polled all its
+    /// members yields, which would wake another thread for each lone get.
+    inline: FuturesUnordered<BoxFuture<'a, Option<Outgoing>>>,
+    tasks: JoinSet<()>,
 }
 
 impl ConnectionState {
@@ -272,6 +310,93 @@ impl ConnectionState {
             std::future::pending().await
         }
     }
+
+    /// Returns when no further request may be read, and whether replies can still be sent.
+    async fn until_ended(&self, key: &ClusterKey, mut stopping: watch::Receiver<bool>) -> bool {
+        let Self { peer, shared, .. } = self;
+        tokio::select! {
+            () = stopped(&mut stopping) => {}
+            () = shared.key.retired(key, &peer.name) => {
+                tracing::warn!(addr = %peer.addr, name = peer.name, "connection closed: its key was retired");
+            }
+            // A credential learns the host's keys in the handshake.
+            () = shared.key.changed(), if peer.credential.is_some() => {
+                // Until it has had time to connect again, it may know only the old key, which must not be retired.
+                tokio::spawn(timeout(RECONNECT_TIME, shared.key.retired(key, &peer.name)));
+            }
+            reason = shared.handler.until_expelled(peer) => {
+                tracing::debug!(addr = %peer.addr, name = peer.name, reason, "connection closed");
+            }
+            () = self.until_protection_changes() => {}
+            () = self.broken.notified() => return false,
+        }
+        true
+    }
+
+    /// Reads the next request, and handles the one-way messages before it, in order. Returns `None` if the peer closes.
+    async fn next_request(&self, from: &mut FrameReader<ReadHalf>) -> Result<Option<IncomingRequest>, ReadError> {
+        loop {
+            let request = self.requests.clone().acquire_owned().await.expect("never closed");
+            let Some(pending) = from.header().await? else { return Ok(None) };
+            let header = pending.header;
+            self.purpose.admit(header.service)?;
+            if header.kind == Kind::Reply {
+                return Err(FrameError::Field { field: "kind", value: header.kind as u64 }.into());
+            }
+            let size = header.body_bytes.saturating_add(header.payload_bytes).min(self.shared.limits.permit_bytes());
+            let permits = RequestPermits {
+                _request: request,
+                _bytes: self.bytes.clone().acquire_many_owned(size).await.expect("never closed"),
+            };
+            let (body, payload) = from.parts(&pending).await?;
+            if header.kind != Kind::Notice {
+                return Ok(Some(IncomingRequest { header, body, payload, permits }));
+            }
+            let deadline = Duration::from_millis(header.deadline_ms.into());
+            // A one-way message gets no reply.
+            let _ = self.shared.handler.handle(&self.peer, header.service, body, payload, deadline).await;
+        }
+    }
+
+    /// Runs a request, and returns its reply.
+    async fn answer(&self, request: IncomingRequest) -> Option<Outgoing> {
+        let IncomingRequest { header, body, payload, permits } = request;
+        let deadline = Duration::from_millis(header.deadline_ms.into());
+        let handled = self.shared.handler.handle(&self.peer, header.service, body, payload, deadline);
+        let reply = AssertUnwindSafe(handled).catch_unwind().await.ok().and_then(|(body, payload)| {
+            if header.service == Service::Chunk {
+                self.shared.rdma.count_tcp(header.payload_bytes as usize + payload.len());
+            }
+            let too_large =
+                |error: &_| tracing::error!(service = ?header.service, %error, "a reply exceeds the size limit");
+            self.reply(header, body, payload, permits).inspect_err(too_large).ok()
+        });
+        if reply.is_none() {
+            // Its caller must not keep waiting.
+            self.broken.notify_one();
+        }
+        reply
+    }
+
+    fn reply(
+        &self,
+        to: Header,
+        body: Vec<u8>,
+        payload: Bytes,
+        permits: RequestPermits,
+    ) -> Result<Outgoing, FrameError> {
+        let frame =
+            Frame::new(self.peer.version, to.service, Kind::Reply, to.request_id, Duration::ZERO, body, payload)?;
+        Ok(Outgoing { frame, _permits: permits })
+    }
+
+    /// Sends replies, unless the connection has failed.
+    fn send(&self, replies: impl IntoIterator<Item = Outgoing>) {
+        let replies = Vec::from_iter(replies);
+        if let Some(queue) = self.replies.upgrade() {
+            queue.put_all(replies);
+        }
+    }
 }
 
 /// Serves a connection from `addr` to this host's address `reached`.
@@ -279,48 +404,45 @@ async fn serve(
     accepted: Accepted,
     (addr, reached): (SocketAddr, IpAddr),
     shared: Arc<Shared>,
-    mut stopping: watch::Receiver<bool>,
+    stopping: watch::Receiver<bool>,
 ) {
     let Accepted { halves: (read, write), them, version, key, link_key, credential, purpose, is_clear } = accepted;
-    let peer = Arc::new(PeerInfo { role: them.role, name: them.name, addr, version, credential });
-    let (retired, keys_changed) = (shared.key.retired(&key, &peer.name), shared.key.changed());
-    let (answers, outgoing) = mpsc::channel(shared.limits.requests_per_connection);
-    let broken = Arc::new(Notify::new());
-    let mut writer = JoinSet::new();
-    writer.spawn(write_replies(outgoing, write, broken.clone()));
-    let mut handlers = JoinSet::new();
-    let mut from = read.into_frames(peer.version);
-    let (open, has_clear_links) = (watch::Sender::new(()), AtomicBool::new(false));
-    let line =
-        ConnectionState { peer, shared, answers, broken, reached, link_key, open, has_clear_links, purpose, is_clear };
+    let replies = Arc::new(SendQueue::new(write));
+    let line = Arc::new(ConnectionState {
+        peer: Arc::new(PeerInfo { role: them.role, name: them.name, addr, version, credential }),
+        replies: Arc::downgrade(&replies),
+        broken: Notify::new(),
+        requests: Arc::new(Semaphore::new(shared.limits.requests_per_connection)),
+        bytes: Arc::new(Semaphore::new(shared.limits.permit_bytes() as usize)),
+        has_clear_links: AtomicBool::new(false),
+        shared,
+        reached,
+        link_key,
+        purpose,
+        is_clear,
+    });
+    let (mut writer, mut from) = (JoinSet::new(), read.into_frames(version));
+    let mut running = Running { inline: [std::future::pending().boxed()].into_iter().collect(), tasks: JoinSet::new() };
+    writer.spawn(write_replies(replies, line.clone()));
+    // A set polls its future only when that has been woken, which spares each request a lock for every condition.
+    let mut ended = FuturesUnordered::from_iter([line.until_ended(&key, stopping)]);
     let intact = tokio::select! {
-        () = stopped(&mut stopping) => true,
-        () = retired => {
-            tracing::warn!(addr = %line.peer.addr, name = line.peer.name, "connection closed: its key was retired");
-            true
-        }
-        // A credential learns the host's keys in the handshake.
-        () = keys_changed, if credential.is_some() => {
-            // Until it has had time to connect again, it may know only the old key, which must not be retired.
-            let counted = line.shared.key.retired(&key, &line.peer.name);
-            tokio::spawn(timeout(RECONNECT_TIME, counted));
-            true
-        }
-        reason = line.shared.handler.until_expelled(&line.peer) => {
-            tracing::debug!(addr = %line.peer.addr, name = line.peer.name, reason, "connection closed");
-            true
-        }
-        () = line.until_protection_changes() => true,
-        () = line.broken.notified() => false,
-        end = read_requests(&mut from, &line, &mut handlers) => end.map_err(|e| tell(&line.peer, &e)).is_ok(),
+        biased;
+        Some(intact) = ended.next() => intact,
+        end = read_requests(&mut from, &line, &mut running) => end.map_err(|e| tell(&line.peer, &e)).is_ok(),
     };
+    drop(ended);
     if !intact {
         // Let the peer see at once that no replies will come. Its requests still run to completion.
         writer.abort_all();
     }
-    // From here on only the handlers hold senders, so the writer ends after they do.
-    drop(line);
-    while handlers.join_next().await.is_some() {}
+    while running.inline.len() > 1 {
+        line.send(running.inline.next().await.flatten());
+    }
+    while running.tasks.join_next().await.is_some() {}
+    if let Some(replies) = line.replies.upgrade() {
+        replies.finish();
+    }
     while writer.join_next().await.is_some() {}
     socket::drain(from.into_inner(), LINGER).await;
 }
@@ -335,59 +457,48 @@ fn tell(peer: &PeerInfo, error: &ReadError) {
     }
 }
 
-/// Spawns a task for each request, and handles one-way messages inline, in order. Returns when the peer closes.
-async fn read_requests(
+/// Starts each request, and sends the replies of those that run inline. Returns when the peer closes.
+async fn read_requests<'a>(
     from: &mut FrameReader<ReadHalf>,
-    line: &ConnectionState,
-    handlers: &mut JoinSet<()>,
+    line: &'a Arc<ConnectionState>,
+    running: &mut Running<'a>,
 ) -> Result<(), ReadError> {
-    let limits = line.shared.limits;
-    let requests = Arc::new(Semaphore::new(limits.requests_per_connection));
-    let bytes_limit = u32::try_from(limits.bytes_per_connection).unwrap_or(u32::MAX);
-    let bytes = Arc::new(Semaphore::new(bytes_limit as usize));
+    let Running { inline, tasks } = running;
+    // Dropping it ends the RDMA links that were offered on this connection.
+    let open = watch::Sender::new(());
     loop {
-        while handlers.try_join_next().is_some() {}
-        let request = requests.clone().acquire_owned().await.expect("never closed");
-        let Some(pending) = from.header().await? else { return Ok(()) };
-        let header = pending.header;
-        line.purpose.admit(header.service)?;
-        if header.kind == Kind::Reply {
-            return Err(FrameError::Field { field: "kind", value: header.kind as u64 }.into());
-        }
-        let size = header.body_bytes.saturating_add(header.payload_bytes).min(bytes_limit);
-        let permits = RequestPermits {
-            _request: request,
-            _bytes: bytes.clone().acquire_many_owned(size).await.expect("never closed"),
+        // It lives across the replies, because it may be in the middle of a frame.
+        let mut next = pin!(line.next_request(from));
+        let request = loop {
+            tokio::select! {
+                biased;
+                Some(first) = inline.next() => {
+                    let others = std::iter::from_fn(|| inline.next().now_or_never().flatten());
+                    line.send(first.into_iter().chain(others.flatten()));
+                }
+                request = &mut next => break request?,
+            }
         };
-        let (body, payload) = from.parts(&pending).await?;
-        if header.kind == Kind::Notice {
-            let deadline = Duration::from_millis(header.deadline_ms.into());
-            // A one-way message gets no reply.
-            let _ = line.shared.handler.handle(&line.peer, header.service, body, payload, deadline).await;
+        let Some(request) = request else { return Ok(()) };
+        if request.header.kind == Kind::RdmaOffer {
+            offer_link(line, request, open.subscribe(), tasks)?;
+        } else if request.header.service == Service::Chunk && request.payload.is_empty() {
+            inline.push(line.answer(request).boxed());
             continue;
+        } else {
+            let line = line.clone();
+            tasks.spawn(async move { line.send(line.answer(request).await) });
         }
-        if header.kind == Kind::RdmaOffer {
-            offer_link(line, header, permits, handlers).await?;
-            continue;
-        }
-        let asked = IncomingRequest {
-            header,
-            body,
-            payload,
-            permits,
-            answers: line.answers.clone(),
-            finish: ReplyGuard { broken: line.broken.clone(), answered: false },
-        };
-        handlers.spawn(answer(line.shared.clone(), line.peer.clone(), asked));
+        while tasks.try_join_next().is_some() {}
     }
 }
 
 /// Replies with an RDMA offer, and starts the task that serves the link.
-async fn offer_link(
+fn offer_link(
     line: &ConnectionState,
-    header: Header,
-    permits: RequestPermits,
-    handlers: &mut JoinSet<()>,
+    request: IncomingRequest,
+    open: watch::Receiver<()>,
+    tasks: &mut JoinSet<()>,
 ) -> Result<(), FrameError> {
     let is_sealed = !line.shared.handler.clear_chunks().borrow().over_rdma;
     let (offer, ticket) = if !is_sealed || line.peer.version >= SEALED_LINKS_VERSION {
@@ -399,69 +510,17 @@ async fn offer_link(
         (Offer::Unavailable { reason: reason.to_owned() }, None)
     };
     if let Some(ticket) = ticket {
-        handlers.spawn(ticket.serve(line.shared.handler.clone(), line.peer.clone(), line.open.subscribe()));
+        tasks.spawn(ticket.serve(line.shared.handler.clone(), line.peer.clone(), open));
     }
-    let body = forebay_wire::encode(&offer);
-    let version = line.peer.version;
-    let frame =
-        Frame::new(version, header.service, Kind::Reply, header.request_id, Duration::ZERO, body, Bytes::new())?;
-    // Refused only if the writer has ended, which ends the connection.
-    let _ = line.answers.send(Outgoing { frame, _permits: permits }).await;
+    line.send([line.reply(request.header, forebay_wire::encode(&offer), Bytes::new(), request.permits)?]);
     Ok(())
 }
 
-/// A request that has been read, with the state that its task needs.
-struct IncomingRequest {
-    header: Header,
-    body: Bytes,
-    payload: Bytes,
-    permits: RequestPermits,
-    answers: mpsc::Sender<Outgoing>,
-    finish: ReplyGuard,
-}
-
-async fn answer(shared: Arc<Shared>, peer: Arc<PeerInfo>, asked: IncomingRequest) {
-    let IncomingRequest { header, body, payload, permits, answers, mut finish } = asked;
-    let deadline = Duration::from_millis(header.deadline_ms.into());
-    let (body, payload) = shared.handler.handle(&peer, header.service, body, payload, deadline).await;
-    if header.service == Service::Chunk {
-        shared.rdma.count_tcp(header.payload_bytes as usize + payload.len());
+async fn write_replies(replies: Arc<SendQueue<Outgoing>>, line: Arc<ConnectionState>) {
+    if let Err(error) = replies.run().await {
+        tracing::debug!(%error, "connection lost");
+        line.broken.notify_one();
     }
-    match Frame::new(peer.version, header.service, Kind::Reply, header.request_id, Duration::ZERO, body, payload) {
-        Ok(frame) => {
-            finish.answered = true;
-            // This fails only if the writer has ended, and then the reply cannot be delivered anyway.
-            let _ = answers.send(Outgoing { frame, _permits: permits }).await;
-        }
-        Err(error) => tracing::error!(service = ?header.service, %error, "a reply exceeds the size limit"),
-    }
-}
-
-/// Closes the connection if a request ends without a reply, so that its caller does not keep waiting.
-struct ReplyGuard {
-    broken: Arc<Notify>,
-    answered: bool,
-}
-
-impl Drop for ReplyGuard {
-    fn drop(&mut self) {
-        if !self.answered {
-            self.broken.notify_one();
-        }
-    }
-}
-
-async fn write_replies(mut outgoing: mpsc::Receiver<Outgoing>, mut write: WriteHalf, broken: Arc<Notify>) {
-    let mut batch = Vec::with_capacity(FRAMES_PER_WRITE);
-    while outgoing.recv_many(&mut batch, FRAMES_PER_WRITE).await > 0 {
-        if let Err(error) = write_frames(&mut write, batch.iter().map(|answer: &Outgoing| &answer.frame)).await {
-            tracing::debug!(%error, "connection lost");
-            break;
-        }
-        batch.clear();
-    }
-    // Dropping the write half sends the peer a FIN.
-    broken.notify_one();
 }
 
 #[cfg(test)]

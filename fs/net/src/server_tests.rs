@@ -8,7 +8,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
 use super::*;
-use crate::lib_tests::{accept, dial, listener};
+use crate::frame_io::tests::encoded;
+use crate::lib_tests::{accept, dial, listener, write_all};
 use crate::{AuthFailure, Connector, NetError};
 
 const LONG: Duration = Duration::from_secs(60);
@@ -150,7 +151,7 @@ async fn a_damaged_request_closes_the_connection() {
     let echo = Echo::new();
     let (_server, addr) = start_default(echo.clone()).await;
     for damage in [0, 10, 17, 29, HEADER_BYTES] {
-        let (mut from, mut stream) = dial(&addr, &key(), Purpose::General, VERSION).await.unwrap().halves;
+        let (mut from, to) = dial(&addr, &key(), Purpose::General, VERSION).await.unwrap().halves;
         let header = Header {
             service: Service::Meta,
             kind: Kind::Request,
@@ -161,9 +162,9 @@ async fn a_damaged_request_closes_the_connection() {
         };
         let mut raw = [&header.encode(VERSION, b"body")[..], b"body"].concat();
         raw[damage] ^= 0x80;
-        stream.write_all(&raw).await.unwrap();
+        write_all(&to, &raw).await;
         // If the length is what is corrupt, the server notices only at the end of the stream.
-        stream.shutdown().await.unwrap();
+        drop(to);
         let mut told = Vec::new();
         let _ = timeout(LONG, from.read_to_end(&mut told)).await.expect("closed");
         assert!(told.is_empty(), "byte {damage}");
@@ -175,11 +176,10 @@ async fn a_damaged_request_closes_the_connection() {
 async fn corrupt_reply_fails_all_calls_as_unknown() {
     let (listener, addr) = listener().await;
     let liar = async {
-        let (mut from, mut to) = accept(&listener, &key()).await;
+        let (mut from, to) = accept(&listener, &key()).await;
         let mut request = [0; HEADER_BYTES + 1];
         from.read_exact(&mut request).await.unwrap();
-        to.write_all(&[0x55; HEADER_BYTES]).await.unwrap();
-        to.flush().await.unwrap();
+        write_all(&to, &[0x55; HEADER_BYTES]).await;
         (from, to)
     };
     let peer = client().peer(&addr, 1);
@@ -262,8 +262,8 @@ async fn requests_over_the_limit_are_not_sent() {
 async fn handler_failure_closes_the_connection() {
     let (_server, addr) = start_default(Echo::new()).await;
     let peer = client().peer(&addr, 1);
-    for ask in ["panic", "huge"] {
-        let error = peer.call(Service::Meta, ask.into(), Bytes::new(), LONG).await.unwrap_err();
+    for (service, ask) in [Service::Meta, Service::Chunk].into_iter().flat_map(|it| [(it, "panic"), (it, "huge")]) {
+        let error = peer.call(service, ask.into(), Bytes::new(), LONG).await.unwrap_err();
         assert!(matches!(error, NetError::Unknown { .. }), "{error}");
     }
 }
@@ -295,7 +295,7 @@ async fn unread_replies_stall_only_their_own_peer() {
     let limits = ServerLimits { requests_per_connection: 8, ..ServerLimits::default() };
     let server = start(echo.clone(), limits).await;
     let addr = server.local_addr().to_string();
-    let (_unread, mut stream) = dial(&addr, &key(), Purpose::General, VERSION).await.unwrap().halves;
+    let (_unread, to) = dial(&addr, &key(), Purpose::General, VERSION).await.unwrap().halves;
     let payload = vec![0; limits::PAYLOAD_MAX_BYTES];
     let header = Header {
         service: Service::Chunk,
@@ -309,7 +309,7 @@ async fn unread_replies_stall_only_their_own_peer() {
     // This is far more than the sockets can buffer, so the server must stop reading at some point.
     let sent = async {
         for _ in 0..1000 {
-            stream.write_all(&request).await.unwrap();
+            write_all(&to, &request).await;
         }
     };
     assert!(timeout(Duration::from_secs(2), sent).await.is_err(), "everything was taken");
@@ -323,16 +323,51 @@ async fn shutdown_finishes_requests_in_flight() {
     let echo = Echo::new();
     let (server, addr) = start_default(echo.clone()).await;
     let peer = client().peer(&addr, 1);
-    let hanging = tokio::spawn({
+    let hanging = [Service::Meta, Service::Chunk].map(|service| {
         let peer = peer.clone();
-        async move { peer.call(Service::Meta, b"hang".to_vec(), Bytes::new(), LONG).await }
+        tokio::spawn(async move { peer.call(service, b"hang".to_vec(), Bytes::new(), LONG).await })
     });
-    echo.wait_for_running(1).await;
+    echo.wait_for_running(2).await;
     let stopping = tokio::spawn(server.shutdown(LONG));
-    echo.release.add_permits(1);
-    assert_eq!(hanging.await.unwrap().unwrap().body, "hang");
+    echo.release.add_permits(2);
+    for call in hanging {
+        assert_eq!(call.await.unwrap().unwrap().body, "hang");
+    }
     assert!(stopping.await.unwrap(), "everything was answered in time");
     assert!(peer.call(Service::Meta, b"x".to_vec(), Bytes::new(), LONG).await.is_err());
+}
+
+#[tokio::test]
+async fn gets_take_no_task_share_a_write_wait_for_no_other_and_outlive_their_connection() {
+    let echo = Echo::new();
+    let (_server, addr) = start_default(echo.clone()).await;
+    let (mut from, to) = dial(&addr, &key(), Purpose::Chunks, VERSION).await.unwrap().halves;
+    let send = async |bodies: &[&str]| {
+        let get = |body: &&str| {
+            Frame::new(VERSION, Service::Chunk, Kind::Request, 1, LONG, (*body).into(), Bytes::new()).unwrap()
+        };
+        write_all(&to, &encoded(&Vec::from_iter(bodies.iter().map(get)))).await;
+    };
+    // The connection is sealed, so each write is a record that begins with its length.
+    let mut next_write = async || {
+        let len = timeout(LONG, from.read_u32_le()).await.unwrap().unwrap() as usize;
+        from.read_exact(&mut vec![0; crate::seal::TAG_BYTES + len]).await.unwrap();
+        len
+    };
+    let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    send(&["first"]).await;
+    assert_eq!(next_write().await, HEADER_BYTES + 5);
+    let before = tasks();
+    send(&["hang", "hang", "hang", "hang", "fast"]).await;
+    assert_eq!(next_write().await, HEADER_BYTES + 4);
+    assert_eq!((echo.running.load(Ordering::SeqCst), tasks()), (4, before));
+    echo.release.add_permits(3);
+    assert_eq!(next_write().await, 3 * (HEADER_BYTES + 4));
+    send(&["panic"]).await;
+    assert_eq!(timeout(LONG, from.read(&mut [0])).await.expect("closed").unwrap(), 0);
+    echo.release.add_permits(1);
+    // Only the request that has panicked stays counted.
+    echo.wait_for_running(1).await;
 }
 
 #[tokio::test]

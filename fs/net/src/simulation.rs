@@ -105,6 +105,12 @@ pub(crate) type TcpStream = Stream<net::TcpStream>;
 pub(crate) type OwnedReadHalf = Stream<tcp::OwnedReadHalf>;
 pub(crate) type OwnedWriteHalf = Stream<tcp::OwnedWriteHalf>;
 
+/// The kernel's socket, which a simulated connection lacks.
+pub(crate) fn of_kernel(half: &Stream<impl AsRef<net::TcpStream>>) -> Option<&net::TcpStream> {
+    let Stream::Real(half) = half else { return None };
+    Some(half.as_ref())
+}
+
 impl TcpStream {
     pub async fn connect(address: &str) -> io::Result<Self> {
         let Some(network) = NETWORK.get() else { return net::TcpStream::connect(address).await.map(Self::Real) };
@@ -164,17 +170,6 @@ impl OwnedWriteHalf {
         match self {
             Self::Real(real) => real.writable().await,
             Self::Simulated(it) => poll_fn(|task| it.socket.poll_writable(task)).await,
-        }
-    }
-
-    pub fn as_ref(&self) -> &Self {
-        self
-    }
-
-    pub fn poll_write_ready(&self, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self {
-            Self::Real(real) => real.as_ref().poll_write_ready(task),
-            Self::Simulated(it) => it.socket.poll_writable(task),
         }
     }
 }

@@ -9,7 +9,7 @@ use tokio::io::AsyncReadExt;
 pub(crate) use tokio::net::{TcpListener, TcpStream, tcp::OwnedReadHalf, tcp::OwnedWriteHalf};
 
 #[cfg(feature = "simulation")]
-pub(crate) use crate::simulation::{OwnedReadHalf, OwnedWriteHalf, TcpListener, TcpStream};
+pub(crate) use crate::simulation::{OwnedReadHalf, OwnedWriteHalf, TcpListener, TcpStream, of_kernel};
 
 /// A peer that acknowledges nothing for this long is considered dead.
 pub const DEAD_AFTER: Duration = Duration::from_secs(15);
@@ -30,9 +30,8 @@ pub(crate) fn configure(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// The kernel's socket, which a simulated connection lacks.
-pub(crate) fn of_kernel(half: &OwnedReadHalf) -> Option<&tokio::net::TcpStream> {
-    #[cfg(feature = "simulation")]
-    let OwnedReadHalf::Real(half) = half else { return None };
+#[cfg(not(feature = "simulation"))]
+pub(crate) fn of_kernel(half: &impl AsRef<TcpStream>) -> Option<&TcpStream> {
     Some(half.as_ref())
 }
 

@@ -8,13 +8,15 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio_rustls::rustls::Connection;
 
 use crate::frame_io::FrameReader;
 use crate::seal::Ciphers;
 use crate::seal::records::{Opener, Sealer};
 use crate::socket::{OwnedReadHalf, OwnedWriteHalf, TcpStream};
+use crate::zero_copy::ZeroCopy;
 
 /// The most ciphertext that one system call reads, and that waits to be written.
 const BUFFER_BYTES: usize = 128 << 10;
@@ -47,7 +49,9 @@ pub(crate) fn split(stream: TcpStream, protection: Protection) -> (ReadHalf, Wri
     };
     let (read, write) = stream.into_split();
     let read = ReadHalf { socket: read, session: session.clone(), opener, ciphertext: Vec::new(), decrypted_bytes: 0 };
-    (read, WriteHalf { socket: write, session, sealer })
+    let socket = Arc::new(write);
+    let zero_copy = if session.is_none() && sealer.is_none() { ZeroCopy::new(socket.clone()) } else { None };
+    (read, WriteHalf { socket, session, sealer, zero_copy })
 }
 
 /// The half that reads.
@@ -123,9 +127,10 @@ impl AsyncRead for ReadHalf {
 
 /// The half that writes. Dropping it sends the peer a FIN.
 pub(crate) struct WriteHalf {
-    socket: OwnedWriteHalf,
+    socket: Arc<OwnedWriteHalf>,
     session: Option<Session>,
     sealer: Option<Mutex<Sealer>>,
+    zero_copy: Option<ZeroCopy>,
 }
 
 /// A socket that fails instead of blocking.
@@ -156,7 +161,15 @@ impl WriteHalf {
     }
 
     /// Accepts as many bytes as it can without blocking. If they are encrypted, some may stay [unsent](Self::has_unsent).
-    pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+    /// It may keep the `owners` of slices instead of copying those.
+    pub fn try_write<'a>(
+        &self,
+        slices: &[IoSlice<'_>],
+        owners: impl Iterator<Item = &'a Bytes> + Clone,
+    ) -> io::Result<usize> {
+        if let Some(zero_copy) = &self.zero_copy {
+            return zero_copy.try_write(slices, owners);
+        }
         if let Some(sealer) = &self.sealer {
             return lock(sealer).write(&mut NonBlocking(&self.socket), slices);
         }
@@ -183,47 +196,9 @@ impl WriteHalf {
 
     /// Waits until the socket may accept more.
     pub async fn writable(&self) -> io::Result<()> {
-        self.socket.writable().await
-    }
-
-    fn poll_attempt<T>(&self, task: &mut Context<'_>, attempt: impl Fn() -> io::Result<T>) -> Poll<io::Result<T>> {
-        loop {
-            match attempt() {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    ready!(self.socket.as_ref().poll_write_ready(task))?;
-                }
-                result => return Poll::Ready(result),
-            }
+        match &self.zero_copy {
+            Some(zero_copy) => zero_copy.writable().await,
+            None => self.socket.writable().await,
         }
-    }
-}
-
-impl AsyncWrite for WriteHalf {
-    fn poll_write(self: Pin<&mut Self>, task: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(task, &[IoSlice::new(bytes)])
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        task: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        if self.session.is_none() && self.sealer.is_none() {
-            return Pin::new(&mut self.socket).poll_write_vectored(task, slices);
-        }
-        self.poll_attempt(task, || self.try_write_vectored(slices))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_attempt(task, || self.try_flush())
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.as_mut().poll_flush(task))?;
-        Pin::new(&mut self.socket).poll_shutdown(task)
     }
 }

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::*;
-use crate::lib_tests::dial;
+use crate::lib_tests::{dial, write_all};
 use crate::{ClearChunks, Connector, PeerInfo, Server};
 
 const LONG: Duration = Duration::from_secs(60);
@@ -186,6 +186,17 @@ fn empty_frame(service: Service, kind: Kind, version: u16) -> [u8; HEADER_BYTES]
     Header { service, kind, request_id: 1, body_bytes: 0, payload_bytes: 0, deadline_ms: 9 }.encode(version, b"")
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_large_payloads_cross_a_clear_connection_intact() {
+    let (_server, address, _trusted) = serve_trusting(&key()).await;
+    let connection = Connector::new(key(), Role::Host, "caller").connect_for(Purpose::Chunks, &address).await.unwrap();
+    let echo = async |n: usize| {
+        let payload: Bytes = (0..n << 15).map(|at| (at % 251 + n) as u8).collect();
+        assert!(connection.call(Service::Chunk, Vec::new(), payload.clone(), LONG).await.unwrap().payload == payload);
+    };
+    futures::future::join_all((0..=32).rev().map(echo)).await;
+}
+
 #[tokio::test]
 async fn neither_end_lets_a_clear_connection_carry_another_service() {
     let (_server, address, _trusted) = serve_trusting(&key()).await;
@@ -195,9 +206,9 @@ async fn neither_end_lets_a_clear_connection_carry_another_service() {
         let error = connection.call(service, Vec::new(), Bytes::new(), LONG).await.unwrap_err();
         assert!(matches!(error, NetError::Frame { .. }) && !connection.tell(service, Vec::new()), "{error}");
 
-        let Connected { halves: (mut from, mut to), is_clear, .. } =
+        let Connected { halves: (mut from, to), is_clear, .. } =
             dial(&address, &key(), Purpose::Chunks, VERSION).await.unwrap();
-        to.write_all(&empty_frame(service, Kind::Request, VERSION)).await.unwrap();
+        write_all(&to, &empty_frame(service, Kind::Request, VERSION)).await;
         let mut told = Vec::new();
         let _ = tokio::time::timeout(LONG, from.read_to_end(&mut told)).await.expect("closed");
         assert!(is_clear && told.is_empty(), "{service:?}");
@@ -228,8 +239,8 @@ async fn chunks_leave_tls_with_keys_of_their_own_connection() {
     let server = serve(key(), &key(), Ok(1)).await;
     let (address, mut replies) = (server.local_addr().to_string(), Vec::new());
     for _ in 0..2 {
-        let (mut from, mut to) = dial(&address, &key(), Purpose::Chunks, VERSION).await.unwrap().halves;
-        send(&mut to, &[&empty_frame(Service::Chunk, Kind::Request, VERSION)]).await.unwrap();
+        let (mut from, to) = dial(&address, &key(), Purpose::Chunks, VERSION).await.unwrap().halves;
+        write_all(&to, &empty_frame(Service::Chunk, Kind::Request, VERSION)).await;
         let mut record = [0; 40];
         from.read_exact(&mut record).await.unwrap();
         assert!(from.plain_socket().is_some());
@@ -243,8 +254,8 @@ async fn the_previous_release_gets_rdma_only_on_a_trusted_fabric() {
     let (_server, address, trusted) = serve_trusting(&key()).await;
     for is_trusted in [true, false] {
         trusted.send_replace(trust(is_trusted));
-        let (from, mut to) = dial(&address, &key(), Purpose::General, 21).await.unwrap().halves;
-        send(&mut to, &[&empty_frame(Service::Chunk, Kind::RdmaOffer, 21)]).await.unwrap();
+        let (from, to) = dial(&address, &key(), Purpose::General, 21).await.unwrap().halves;
+        write_all(&to, &empty_frame(Service::Chunk, Kind::RdmaOffer, 21)).await;
         let mut from = from.into_frames(21);
         let pending = from.header().await.unwrap().unwrap();
         let offer = from.parts(&pending).await.unwrap().0;

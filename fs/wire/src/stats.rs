@@ -75,6 +75,8 @@ pub const POOL_USED_BYTES: &str = "pool_used_bytes";
 pub const POOL_HEAP_FALLBACKS: &str = "pool_heap_fallbacks";
 /// Chunk payload bytes that the host received or sent back over TCP.
 pub const TCP_CHUNK_BYTES: &str = "tcp_chunk_bytes";
+/// Chunk payload bytes that it sent over TCP without a copy in the kernel.
+pub const ZERO_COPY_BYTES: &str = "zero_copy_bytes";
 /// Chunk payload bytes that the host received or sent back over RDMA.
 pub const RDMA_BYTES: &str = "rdma_bytes";
 /// Chunk requests that arrived over RDMA.

@@ -1,5 +1,6 @@
 //! Calls a host through another one.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -18,11 +19,13 @@ impl Peer {
     /// The host that relays the calls to this one, if any.
     #[must_use]
     pub fn relay(&self) -> Option<Self> {
-        self.shared.relay.lock().unwrap_or_else(PoisonError::into_inner).upgrade().map(|shared| Self { shared })
+        let relay = self.shared.had_relay.load(Relaxed).then(|| self.shared.relay.lock())?;
+        relay.unwrap_or_else(PoisonError::into_inner).upgrade().map(|shared| Self { shared })
     }
 
     /// Sends all further calls through `relay`, for as long as that handle exists, or directly.
     pub fn set_relay(&self, relay: Option<&Self>) {
+        self.shared.had_relay.fetch_or(relay.is_some(), Relaxed);
         let relay = relay.map(|relay| Arc::downgrade(&relay.shared)).unwrap_or_default();
         *self.shared.relay.lock().unwrap_or_else(PoisonError::into_inner) = relay;
     }

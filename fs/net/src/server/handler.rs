@@ -52,7 +52,8 @@ pub enum Rejection {
 #[async_trait::async_trait]
 pub trait Handler: Send + Sync + 'static {
     /// Returns the encoded reply and its bulk data. The caller waits for `deadline` from now. If the handler panics or
-    /// its reply exceeds the frame limits, the connection is closed.
+    /// its reply exceeds the frame limits, the connection is closed. A chunk request without a payload runs in the
+    /// connection's task, so it must not block.
     async fn handle(
         &self,
         peer: &PeerInfo,

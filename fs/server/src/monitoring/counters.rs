@@ -104,6 +104,7 @@ impl Counters {
             (stats::DRIVE_CLEANED_BYTES, sum(|drive| drive.cleaned_bytes)),
             (stats::DRIVE_FLUSHES, sum(|drive| drive.flushes)),
             (stats::PAYLOAD_COPIED_BYTES, pool.copied_bytes),
+            (stats::ZERO_COPY_BYTES, forebay_net::zero_copy_bytes()),
             (stats::POOL_BYTES, pool.capacity_bytes),
             (stats::POOL_USED_BYTES, pool.used_bytes),
             (stats::POOL_HEAP_FALLBACKS, pool.heap_fallbacks),
