@@ -88,6 +88,8 @@ struct Shared {
     access: crate::cluster::policy::AccessCache,
     seeds: Vec<String>,
     map: RwLock<Option<Arc<ClusterMap>>>,
+    /// That of the map, or 0.
+    epoch: AtomicU64,
     peers: RwLock<HashMap<String, Peer>>,
     redirects: Redirects,
     outages: outage::Outages,
@@ -179,6 +181,7 @@ impl Cluster {
             access: Default::default(),
             seeds,
             map,
+            epoch: AtomicU64::new(0),
             peers,
             redirects: Redirects::default(),
             outages: outage::Outages::new(role),
@@ -323,12 +326,20 @@ impl Cluster {
         self.shared.map.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// The epoch of the map known so far. It takes no lock.
+    pub(crate) fn epoch(&self) -> Epoch {
+        Epoch(self.shared.epoch.load(Ordering::Acquire))
+    }
+
     /// Installs a map unless a newer one is known, and returns the newest.
     pub fn learn(&self, map: ClusterMap) -> Arc<ClusterMap> {
         let mut known = self.shared.map.write().unwrap_or_else(PoisonError::into_inner);
         match &*known {
             Some(old) if old.epoch >= map.epoch => old.clone(),
-            _ => known.insert(Arc::new(map)).clone(),
+            _ => {
+                self.shared.epoch.store(map.epoch.0, Ordering::Release);
+                known.insert(Arc::new(map)).clone()
+            }
         }
     }
 

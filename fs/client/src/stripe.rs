@@ -21,11 +21,12 @@ use forebay_net::{Peer, call_chunk};
 use forebay_types::{DriveId, Geometry, StripeId, StripeRef};
 use forebay_wire::chunk::{ChunkError, ChunkReply, ChunkRequest, GetChunk};
 use forebay_wire::cluster::ClusterError;
-use forebay_wire::map::{ClusterMap, DriveClass, PlacementGroup};
+use forebay_wire::map::{ClusterMap, PlacementGroup};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
 
 pub(crate) use put::{NewStripe, WriteFailure};
 
@@ -98,7 +99,7 @@ impl Stripes {
         let read_ahead_hedge_policy =
             Arc::new([READ_AHEAD_PATIENCE_NANOS; 2].map(HedgePolicy::with_patience).map(Mutex::new));
         Self {
-            queues: Some(Arc::new(queue::GetQueues::new(cluster.clone()))),
+            queues: Some(Arc::new(queue::GetQueues::new(cluster.clone(), Arc::clone(&hedge_policy)))),
             cluster,
             codec,
             hedge_policy,
@@ -146,18 +147,22 @@ impl Stripes {
         let pieces = layout.pieces(at.offset, len);
         let mut hosts_answered = false;
         loop {
-            let map = self.cluster.map().await.map_err(ReadError::Failed)?;
-            let parts: Vec<_> = pieces.iter().map(|piece| self.piece(&map, at.stripe, layout, piece)).collect();
-            let reason = match futures::future::try_join_all(parts).await {
+            let epoch = self.cluster.epoch();
+            let read = |piece| self.piece(at.stripe, layout, piece);
+            let parts = match &pieces[..] {
+                [only] => read(only).await.map(|part| vec![part]),
+                all => futures::future::try_join_all(Vec::from_iter(all.iter().map(read))).await,
+            };
+            let reason = match parts {
                 Ok(parts) => return Ok(parts),
                 Err(ReadError::Failed(error @ ClientError::TooFewChunks { .. })) => error,
                 Err(ReadError::Gone) => {
                     // A stale map sends the reads to the chunks' previous drives.
                     attempts.refresh(&self.cluster).await;
-                    match self.cluster.known_map() {
-                        Some(newer) if newer.epoch > map.epoch => continue,
-                        _ => return Err(ReadError::Gone),
+                    if self.cluster.epoch() > epoch {
+                        continue;
                     }
+                    return Err(ReadError::Gone);
                 }
                 Err(error) => return Err(error),
             };
@@ -168,6 +173,7 @@ impl Stripes {
             // can end between an attempt and the check, so the hosts must have answered before the attempt too.
             if self.cluster.is_hard() && attempts.allows_retries() {
                 let answered_before = hosts_answered;
+                let Some(map) = self.cluster.known_map() else { return Err(ReadError::Failed(reason)) };
                 hosts_answered = Box::pin(self.cluster.reaches_group(&map, at.stripe.pg())).await;
                 if !(answered_before && hosts_answered) {
                     attempts.restart();
@@ -178,33 +184,39 @@ impl Stripes {
         }
     }
 
-    /// The wanted bytes of one chunk: from a drive that has it, or rebuilt from the others.
-    async fn piece(
+    /// The wanted bytes of one chunk, by the [short path](queue) if that yields them.
+    async fn piece(&self, stripe: StripeId, layout: StripeLayout, piece: &Piece) -> Result<Bytes, ReadError> {
+        let (_counted, queued) = self.queues.as_ref().and_then(|queues| queues.offer(stripe, piece)).unzip();
+        let outcome = match queued.flatten() {
+            Some(outcome) => outcome.await.ok(),
+            None => None,
+        };
+        let blocks = match outcome {
+            Some(Ok(blocks)) => blocks,
+            failed => Box::pin(self.blocks(stripe, layout, piece, failed.and_then(Result::err))).await?,
+        };
+        Ok(blocks.slice(piece.within_blocks()))
+    }
+
+    /// The blocks of a piece: from a drive that has them, or rebuilt from the others. `since` is when a batch has asked
+    /// for them.
+    async fn blocks(
         &self,
-        map: &ClusterMap,
         stripe: StripeId,
         layout: StripeLayout,
         piece: &Piece,
+        since: Option<Instant>,
     ) -> Result<Bytes, ReadError> {
+        let map = &*self.cluster.map().await.map_err(ReadError::Failed)?;
         let wants = &ChunkRange { stripe, geometry: layout.geometry, blocks: piece.blocks.clone() };
         let Some(group) = map.group(stripe.pg()) else {
             return Err(too_few(stripe, layout.geometry, 0, "its placement group is not in the map".into()));
         };
         let otherwise = |failure| self.rebuild(map, group, wants, piece.index, failure);
         let holder = group.holders(piece.index).find(|drive| map.drive_is_up(*drive));
-        let blocks = match holder {
-            Some(drive) => {
-                let (index, first_block, blocks) = (piece.index, piece.blocks.start, piece.blocks.len() as u32);
-                // A batch waits for its slowest read, and the new drive of a moving slot often lacks the chunk.
-                let may_queue = group.class() == DriveClass::Hot && group.moving(index).is_none();
-                let host = map.drive(drive).filter(|_| may_queue).map(|entry| entry.host);
-                let get = GetChunk { drive, stripe, index, first_block, blocks };
-                let sent = self.get_slot(map, group, stripe, index, piece.blocks.clone());
-                self.read_hedged((group.class(), get, host), sent, otherwise).await?
-            }
-            None => otherwise(String::from("its drive is down").into()).await?,
-        };
-        Ok(blocks.slice(piece.within_blocks()))
+        let Some(drive) = holder else { return otherwise(String::from("its drive is down").into()).await };
+        let sent = self.get_slot(map, group, stripe, piece.index, piece.blocks.clone());
+        self.read_hedged((group.class(), drive, piece.blocks.len() as u32), since, sent, otherwise).await
     }
 
     /// Blocks of a chunk, rebuilt from the others. Boxed, so that a healthy read does not copy this future's state.

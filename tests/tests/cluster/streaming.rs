@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use forebay_tests::mounted::counters::growth;
+use forebay_tests::mounted::counters::{can_count_locks, growth};
 use forebay_tests::posix::preload::compile;
-use forebay_tests::{ClusterSettings, Mounted, User, wait};
+use forebay_tests::wait::{self, Seen};
+use forebay_tests::{ClusterSettings, Mounted, User};
 
 const METRICS_PORT: u16 = 9441;
 
@@ -56,4 +57,15 @@ fn small_reads_of_a_channel_share_requests(at: &Mounted) {
     let (_, [requests, reads]) = growth(|| at.host_counts(["client_requests_chunk", "chunk_reads"]), read).unwrap();
     println!("{requests} requests for {reads} reads");
     assert!(reads >= READS * 9 / 10 && requests <= reads * 3 / 4, "{requests} requests for {reads} reads");
+    if !can_count_locks().unwrap() {
+        return;
+    }
+    // On a busy machine, late batches add to the count, so it gets several attempts.
+    wait::until("a read takes at most 28 locks", Duration::from_secs(120), || {
+        let locks = at.count_locks(0, &[&program, "api", "checkpoint", "1024", "/run/lab/shared/source"]).unwrap();
+        let each = locks.total / 1024.0;
+        println!("{each:.1} locks for each read");
+        Ok(if (1.0..=28.0).contains(&each) { Seen::Yes(()) } else { Seen::NotYet(locks.by_function) })
+    })
+    .unwrap();
 }

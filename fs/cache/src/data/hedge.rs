@@ -205,6 +205,21 @@ impl HedgePolicy {
         HedgeDelay::For(hedge_delay.max(self.patience))
     }
 
+    /// [`Self::begin`] for a read that other drives' reads will wait for. Returns its hedge delay, or `None` if the
+    /// drive has none, or its last read was late while other drives are on time.
+    pub fn begin_if_on_time(&mut self, drive: DriveId, blocks: u32) -> Option<Nanos> {
+        let of_size = self.of(blocks);
+        if of_size.drives.get(&drive).is_some_and(|of_drive| of_drive.late & 1 == 1)
+            && of_size.others_are_on_time(drive)
+        {
+            return None;
+        }
+        match self.begin(drive, blocks) {
+            HedgeDelay::For(nanos) => Some(nanos),
+            HedgeDelay::Unknown | HedgeDelay::Avoid => None,
+        }
+    }
+
     /// Whether a read that exceeded its delay may be hedged. If so, charges the budget.
     pub fn may_hedge(&mut self, drive: DriveId, blocks: u32) -> bool {
         let may = self.saved >= READS_PER_HEDGE && self.of(blocks).others_are_on_time(drive);

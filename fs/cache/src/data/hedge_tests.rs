@@ -116,6 +116,15 @@ fn no_read_is_late_within_the_patience() {
     }
 }
 
+#[test]
+fn a_late_drive_leaves_the_batches_unless_all_are_late() {
+    let mut hedge_policy = quick(300);
+    hedge_policy.took(drive(0), 1, 20 * MIN_HEDGE_DELAY);
+    assert_eq!([0, 1].map(|of| hedge_policy.begin_if_on_time(drive(of), 1).is_some()), [false, true]);
+    (0..4 * DRIVES).for_each(|read| hedge_policy.took(drive(read % DRIVES), 1, 1000 * MIN_HEDGE_DELAY));
+    assert!(hedge_policy.begin_if_on_time(drive(0), 1).is_some());
+}
+
 /// Two is as many as may fail at once with two parity chunks.
 #[test]
 fn two_slow_drives_of_six_are_avoided() {

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -35,11 +36,22 @@ struct Part {
     tables: Mutex<Tables>,
     /// Changes only under the lock. It spares the policy the locks of parts without hits.
     has_hits: AtomicBool,
+    /// These too change only under the lock. They spare a reader the lock of an empty table.
+    has_pieces: AtomicBool,
+    has_prefetches: AtomicBool,
 }
 
 impl Part {
     fn lock(&self) -> MutexGuard<'_, Tables> {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Tables) -> T) -> T {
+        let mut tables = self.lock();
+        let result = change(&mut tables);
+        self.has_pieces.store(!tables.pieces.is_empty(), Release);
+        self.has_prefetches.store(!tables.prefetching.is_empty(), Release);
+        result
     }
 }
 
@@ -50,7 +62,7 @@ pub struct ReadAroundData(ByKey<Part>);
 impl ReadAroundData {
     /// Returns cached stripe data as slices, and counts the hit.
     pub fn find(&self, stripe: StripeId, wanted: &Range<u32>) -> Option<Vec<Bytes>> {
-        let part = self.0.of(&stripe);
+        let part = Some(self.0.of(&stripe)).filter(|part| part.has_pieces.load(Acquire))?;
         let mut tables = part.lock();
         let (&place, pieces) = tables.pieces.range((stripe, 0)..=(stripe, wanted.start)).next_back()?;
         let from = (wanted.start - place.1) as usize;
@@ -62,27 +74,27 @@ impl ReadAroundData {
 
     /// Whether a prefetch in flight may deliver the wanted range. A prefetch ends only after its data is cached.
     pub fn is_prefetching(&self, stripe: StripeId, wanted: &Range<u32>) -> bool {
-        let tables = self.0.of(&stripe).lock();
-        tables.prefetching.range((stripe, 0)..=(stripe, wanted.start)).any(|(_, end)| *end >= wanted.end)
+        let part = self.0.of(&stripe);
+        part.has_prefetches.load(Acquire)
+            && part.lock().prefetching.range((stripe, 0)..=(stripe, wanted.start)).any(|(_, end)| *end >= wanted.end)
     }
 
     /// Returns false if another prefetch starts at the same place.
     pub(super) fn begin_prefetch(&self, place: Place, end: u32) -> bool {
-        self.0.of(&place.0).lock().prefetching.insert(place, end).is_none()
+        self.0.of(&place.0).change(|tables| tables.prefetching.insert(place, end)).is_none()
     }
 
     pub(super) fn end_prefetch(&self, place: Place) {
-        self.0.of(&place.0).lock().prefetching.remove(&place);
+        self.0.of(&place.0).change(|tables| tables.prefetching.remove(&place));
     }
 
     pub(super) fn insert(&self, place: Place, pieces: Vec<Bytes>) {
-        self.0.of(&place.0).lock().pieces.insert(place, pieces);
+        self.0.of(&place.0).change(|tables| tables.pieces.insert(place, pieces));
     }
 
     pub(super) fn remove(&self, place: Place) {
-        let pieces = self.0.of(&place.0).lock().pieces.remove(&place);
-        // Free the memory outside the lock.
-        drop(pieces);
+        // The memory is freed outside the lock.
+        self.0.of(&place.0).change(|tables| tables.pieces.remove(&place));
     }
 
     /// Takes the hits since the last call. Their entries may have been evicted since.

@@ -92,18 +92,16 @@ impl ReadAroundCache {
 
     /// Returns cached stripe data, waiting briefly for a prefetch in flight.
     async fn find(&self, stripe: StripeId, wanted: &Range<u32>) -> Option<Vec<Bytes>> {
-        let until = Instant::now() + TIMEOUT;
+        let mut until = None;
         loop {
             // Subscribe before checking, so that no notification is missed.
             let news = self.news.notified();
-            if let Some(found) = self.data.find(stripe, wanted) {
-                return Some(found);
+            // In this order, because a prefetch ends only after its data is cached.
+            let (is_prefetching, found) = (self.data.is_prefetching(stripe, wanted), self.data.find(stripe, wanted));
+            if found.is_some() || !is_prefetching {
+                return found;
             }
-            if !self.data.is_prefetching(stripe, wanted) {
-                // A prefetch may have ended just now.
-                return self.data.find(stripe, wanted);
-            }
-            timeout_at(until, news).await.ok()?;
+            timeout_at(*until.get_or_insert_with(|| Instant::now() + TIMEOUT), news).await.ok()?;
         }
     }
 }
@@ -158,8 +156,8 @@ impl Fetcher {
             return Ok(vec![kept]);
         }
         let data_bytes = u32::from(at.geometry.data) * at.chunk_bytes;
-        let is_strided = ino.is_some_and(|ino| self.read_around.strides.lock(ino).files.contains(&ino));
-        let range = if is_strided {
+        let is_strided = |ino| self.read_around.strides.lock(ino).files.contains(&ino);
+        let range = if self.shards.cluster.options().read_around_bytes == 0 || ino.is_some_and(is_strided) {
             wanted.clone()
         } else {
             self.read_around.lock().widen(at.stripe, data_bytes, wanted.clone())

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use forebay_erasure::{StripeLayout, crc};
-use forebay_net::{NetError, call_chunk};
+use forebay_net::{NetError, Peer, call_chunk};
 use forebay_types::{StripeRef, limits};
 use forebay_wire::chunk::{ChunkReply, ChunkRequest, GETS_PER_BATCH, GetChunk};
 use forebay_wire::level::Level;
@@ -33,8 +33,9 @@ impl Stripes {
         let Some(map) = self.cluster.known_map().filter(|_| self.cluster.level() >= Level::FIVE) else { return self };
         let mut planned = HashMap::new();
         for gets in plan(&map, ranges).into_iter().filter(|gets| gets.len() > 1) {
-            let (cluster, map, sent) = (self.cluster.clone(), map.clone(), gets.clone());
-            let reply = async move { send(&cluster, &map, sent).await }.boxed().shared();
+            let peer = map.drive(gets[0].drive).and_then(|drive| self.cluster.host(&map, drive.host));
+            let (Some(peer), cluster, sent) = (peer, self.cluster.clone(), gets.clone()) else { continue };
+            let reply = async move { send(&cluster, &peer, sent).await }.boxed().shared();
             planned.extend(gets.into_iter().enumerate().map(|(index, get)| (get, (reply.clone(), index))));
         }
         Self { batches: Some(Arc::new(Batches(planned))), ..self }
@@ -73,12 +74,9 @@ fn plan(map: &ClusterMap, ranges: impl Iterator<Item = (StripeRef, u32)>) -> Vec
 }
 
 /// Requests ranges from the drives of one host.
-pub(super) async fn send(cluster: &Cluster, map: &ClusterMap, gets: Vec<GetChunk>) -> Reply {
-    let Some(peer) = map.drive(gets[0].drive).and_then(|drive| cluster.host(map, drive.host)) else {
-        return Ok(Arc::default());
-    };
+pub(super) async fn send(cluster: &Cluster, peer: &Peer, gets: Vec<GetChunk>) -> Reply {
     let request = ChunkRequest::GetBatch(gets);
-    let (results, mut payload) = match call_chunk(&peer, &request, Bytes::new(), cluster.call_timeout()).await {
+    let (results, mut payload) = match call_chunk(peer, &request, Bytes::new(), cluster.call_timeout()).await {
         Ok((ChunkReply::GotBatch(results), payload)) => (results, payload),
         Ok(_) | Err(NetError::Unsupported { .. }) => return Ok(Arc::default()),
         // A second request to this host would only double the wait.

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_cache::{HedgeDelay, HedgePolicy};
-use forebay_types::HostId;
-use forebay_wire::chunk::GetChunk;
+use forebay_types::DriveId;
 use forebay_wire::map::DriveClass;
 use tokio::time::Instant;
 
@@ -20,15 +19,14 @@ impl Stripes {
     }
 
     /// Awaits the read `sent`. If it fails or is much slower than other drives, reconstructs the data with `otherwise`,
-    /// and returns whichever succeeds first. With a `host`, the read may be [queued](super::queue) for it, and `sent`
-    /// then runs only if its batch does not yield the blocks.
+    /// and returns whichever succeeds first. The drive's latency counts from `since`, if a batch has asked it before.
     pub(super) async fn read_hedged<R: Future<Output = Result<Bytes, ReadError>>>(
         &self,
-        (class, get, host): (DriveClass, GetChunk, Option<HostId>),
+        (class, drive, blocks): (DriveClass, DriveId, u32),
+        since: Option<Instant>,
         sent: impl Future<Output = Result<Bytes, ChunkFailure>>,
         otherwise: impl Fn(ChunkFailure) -> R,
     ) -> Result<Bytes, ReadError> {
-        let (drive, blocks) = (get.drive, get.blocks);
         let hedge_delay = self.hedge_policy(class).begin(drive, blocks);
         if hedge_delay == HedgeDelay::Avoid
             && let Ok(rebuilt) = otherwise(String::from("its drive has been slow").into()).await
@@ -36,44 +34,14 @@ impl Stripes {
             return Ok(rebuilt);
         }
         // The latency counts until the drive replies or the reader stops waiting.
-        let timing = DropGuard::new(Instant::now(), |since| {
+        let timing = DropGuard::new(since.unwrap_or_else(Instant::now), |since| {
             let nanos = since.elapsed().as_nanos() as u64;
             self.hedge_policy(class).took(drive, blocks, nanos);
         });
-        let delay = match hedge_delay {
-            HedgeDelay::For(nanos) => Some(Duration::from_nanos(nanos)),
-            HedgeDelay::Unknown | HedgeDelay::Avoid => None,
-        };
-        let (_counted, queued) = match (&self.queues, host, delay) {
-            (Some(queues), Some(host), Some(delay)) => queues.offer(host, get, delay),
-            _ => (None, None),
-        };
-        let (batched, late) = queued.unzip();
-        let alone = pin!(sent);
-        let mut sent = pin!(async move {
-            if let Some(batched) = batched
-                && let Ok(found) = batched.await
-            {
-                return found.map_err(ChunkFailure::from);
-            }
-            alone.await
-        });
-        let is_late = async move {
-            if let Some(late) = late
-                && late.await.is_ok()
-            {
-                return;
-            }
-            // A read outside a batch times its own hedge delay.
-            match delay {
-                Some(delay) => tokio::time::sleep(delay).await,
-                None => std::future::pending().await,
-            }
-        };
-        let waited = tokio::select! {
-            biased;
-            found = &mut sent => Some(found),
-            () = is_late => None,
+        let mut sent = pin!(sent);
+        let waited = match hedge_delay {
+            HedgeDelay::For(nanos) => tokio::time::timeout(Duration::from_nanos(nanos), &mut sent).await.ok(),
+            HedgeDelay::Unknown | HedgeDelay::Avoid => Some((&mut sent).await),
         };
         let failure = match waited {
             Some(Ok(blocks)) => return Ok(blocks),

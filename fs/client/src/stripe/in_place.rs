@@ -65,12 +65,12 @@ impl Stripes {
                     }
                 };
                 // This drops `sent` before it returns, so a slow drive cannot overwrite what has been rebuilt.
-                self.read_hedged((group.class(), get.clone(), None), sent, |failure| {
+                self.read_hedged((group.class(), drive, blocks), None, sent, |failure| {
                     self.rebuild(map, group, wants, index, failure)
                 })
                 .await?
             }
-            None => self.piece(map, stripe, layout, &piece).await?,
+            None => self.piece(stripe, layout, &piece).await?,
         };
         BufferPool::global().count_copy(private.len());
         to.memory.copy_in(to.at, &private);

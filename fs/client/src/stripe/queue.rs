@@ -1,178 +1,281 @@
-//! Sends concurrent small reads to a host in one request.
+//! The short path of small reads: loops that send them to each host in batches.
 //!
-//! The first read in a queue starts a task, which runs after the tasks that are ready and sends all that are queued by
-//! then. Nothing waits for a batch to fill, so batches are large only while reads arrive faster than they are sent. As
-//! with [read-ahead's batches](super::batch), blocks that a batch does not yield are requested by themselves.
+//! A loop is one task that owns its reads, its peers and one timer, so a read costs no task, timer or lock. It makes one
+//! attempt, at a hot drive that is up and on time. It returns every other read to its caller, and so it does after an
+//! error or when a batch is late. The caller then takes the [general path](super::hedge), which hedges, rebuilds and
+//! retries. A drive that was late stays there until it is on time, so that it holds back no other drive of its host.
 //!
-//! One timer stands for the hedge delays of a batch. If a batch for several drives is late, it is sent again as one for
-//! each drive. A drive that is late then gets separate batches until it is on time, so that it holds back no other.
+//! Reads fill the first loop before they use the next, because batches are larger in fewer loops. In a deep queue, a
+//! read also waits for others to the same host, but only until the batches that are in flight have ended.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use forebay_cache::HedgePolicy;
 use forebay_direct::BufferPool;
-use forebay_types::{DriveId, HostId, limits};
+use forebay_erasure::Piece;
+use forebay_net::Peer;
+use forebay_types::{DriveId, HostId, StripeId, limits};
 use forebay_wire::chunk::{GETS_PER_BATCH, GetChunk};
 use forebay_wire::level::Level;
-use forebay_wire::map::ClusterMap;
-use futures::future::join_all;
+use forebay_wire::map::{ClusterMap, DriveClass};
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use rustc_hash::FxHashMap;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::batch;
 use crate::Cluster;
 
 /// The largest read that is queued. A full batch of them fits in one payload.
 const SMALL_BYTES: usize = limits::PAYLOAD_MAX_BYTES / GETS_PER_BATCH;
-/// This many small reads in flight are sent at once, which spares a lone reader the switch to a queue's task.
+/// This many small reads in flight are left to their callers, which spares a lone reader the switch to a loop's task.
 const UNQUEUED: usize = 2;
-/// Hosts whose ids differ by a multiple of this share a queue.
-const QUEUES: usize = 64;
+/// The most loops of a client.
+const LOOPS: usize = 16;
+/// A loop with this many reads is passed over, unless it is the last.
+const READS_PER_LOOP: usize = 128;
+/// In a deep queue, a smaller batch than this waits. A message costs both sides several times as much as a read in it.
+const WANTED_READS: usize = 4;
+/// A loop's queue is deep from this many reads on, if those are enough to fill a batch for most hosts.
+const DEEP_READS: usize = 16;
+/// A batch is late after this many hedge delays. It is slower than one read, and giving it up costs a request for each.
+const LATE_DELAYS: u32 = 2;
 
-/// The queues of a client.
+/// The loops of a client. They end when this is dropped.
 pub(super) struct GetQueues {
     cluster: Cluster,
-    /// The small reads that have begun and not ended.
-    in_flight: AtomicUsize,
-    queues: [Mutex<Queue>; QUEUES],
+    hedge_policy: Arc<[Mutex<HedgePolicy>; 2]>,
+    entrances: [Entrance; LOOPS],
 }
 
 #[derive(Default)]
-struct Queue {
-    /// Its task closes this when it sends.
-    open: Option<mpsc::UnboundedSender<QueuedGet>>,
-    /// The drives whose last separate batch was late.
-    late: BTreeSet<DriveId>,
+#[repr(align(128))]
+struct Entrance {
+    /// The small reads that have chosen this loop and have not ended, on either path.
+    in_flight: AtomicUsize,
+    /// The first read that is queued starts the loop.
+    inbox: OnceLock<mpsc::UnboundedSender<Read>>,
 }
 
-struct QueuedGet {
-    host: HostId,
-    get: GetChunk,
-    hedge_delay: Duration,
-    /// Whether it shares no batch with other drives.
-    is_separate: bool,
-    blocks: oneshot::Sender<Result<Bytes, String>>,
-    late: Option<oneshot::Sender<()>>,
-}
+/// The blocks of a read, or when the request that did not yield them was sent.
+type Outcome = Result<Bytes, Instant>;
 
-/// The blocks of a queued read, or why its host has not replied. Closed if the batch does not yield them.
-pub(super) type Blocks = oneshot::Receiver<Result<Bytes, String>>;
-/// Signals that the hedge delay of a queued read has passed. Closed if its batch has ended before that.
-pub(super) type Late = oneshot::Receiver<()>;
+struct Read {
+    stripe: StripeId,
+    index: u8,
+    first_block: u32,
+    blocks: u32,
+    /// Dropped if the read is not sent.
+    caller: oneshot::Sender<Outcome>,
+}
 
 impl GetQueues {
-    pub fn new(cluster: Cluster) -> Self {
-        Self { cluster, in_flight: AtomicUsize::new(0), queues: std::array::from_fn(|_| Mutex::default()) }
-    }
-
-    fn queue(&self, host: HostId) -> MutexGuard<'_, Queue> {
-        self.queues[host.0 as usize % QUEUES].lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn new(cluster: Cluster, hedge_policy: Arc<[Mutex<HedgePolicy>; 2]>) -> Self {
+        Self { cluster, hedge_policy, entrances: Default::default() }
     }
 
     /// Queues a read, unless the caller should send it. It counts as in flight until the first value is dropped.
     pub fn offer(
-        self: &Arc<Self>,
-        host: HostId,
-        get: GetChunk,
-        hedge_delay: Duration,
-    ) -> (Option<impl Sized>, Option<(Blocks, Late)>) {
-        if get.bytes() > SMALL_BYTES || self.cluster.level() < Level::FIVE {
-            return (None, None);
+        &self,
+        stripe: StripeId,
+        piece: &Piece,
+    ) -> Option<(impl Sized + use<'_>, Option<oneshot::Receiver<Outcome>>)> {
+        if piece.blocks.len() * limits::BLOCK_BYTES > SMALL_BYTES || self.cluster.level() < Level::FIVE {
+            return None;
         }
-        let others = self.in_flight.fetch_add(1, Relaxed);
-        let counted = DropGuard::new(&self.in_flight, |in_flight| {
+        let has_room = |entrance: &Entrance| entrance.in_flight.load(Relaxed) < READS_PER_LOOP;
+        let number = self.entrances.iter().position(has_room).unwrap_or(LOOPS - 1);
+        let Entrance { in_flight, inbox } = &self.entrances[number];
+        let is_alone = in_flight.fetch_add(1, Relaxed) < UNQUEUED && number == 0;
+        let counted = DropGuard::new(in_flight, |in_flight| {
             in_flight.fetch_sub(1, Relaxed);
         });
-        if others < UNQUEUED {
-            return (Some(counted), None);
+        if is_alone {
+            return Some((counted, None));
         }
-        let ((blocks, awaited), (late, is_late)) = (oneshot::channel(), oneshot::channel());
-        let mut queue = self.queue(host);
-        let is_separate = queue.late.contains(&get.drive);
-        let read = QueuedGet { host, get, hedge_delay, is_separate, blocks, late: Some(late) };
-        let refused = match &queue.open {
-            Some(open) => open.send(read).err().map(|closed| closed.0),
-            None => Some(read),
-        };
-        if let Some(first) = refused {
-            let (open, others) = mpsc::unbounded_channel();
-            queue.open = Some(open);
-            drop(queue);
-            tokio::spawn(self.clone().send_queued(first, others));
-        }
-        (Some(counted), Some((awaited, is_late)))
-    }
-
-    async fn send_queued(self: Arc<Self>, first: QueuedGet, mut others: mpsc::UnboundedReceiver<QueuedGet>) {
-        tokio::task::yield_now().await;
-        others.close();
-        let mut reads = vec![first];
-        while others.recv_many(&mut reads, usize::MAX).await > 0 {}
-        let Some(map) = self.cluster.known_map() else { return };
-        let (this, map) = (&*self, &*map);
-        join_all(batches(reads).into_iter().map(|batch| async move {
-            let again = this.send(map, batch).await;
-            join_all(batches(again).into_iter().map(|batch| this.send(map, batch))).await;
-        }))
-        .await;
-    }
-
-    /// Sends a batch and passes the reply on. Returns the reads that are to be sent again, separately.
-    async fn send(&self, map: &ClusterMap, mut reads: Vec<QueuedGet>) -> Vec<QueuedGet> {
-        let (host, drive, is_separate) = (reads[0].host, reads[0].get.drive, reads[0].is_separate);
-        let hedge_delay = reads.iter().map(|read| read.hedge_delay).min().unwrap_or_default();
-        let gets = reads.iter().map(|read| read.get.clone()).collect();
-        let mut sent = pin!(batch::send(&self.cluster, map, gets));
-        let reply = match tokio::time::timeout(hedge_delay, &mut sent).await {
-            Ok(reply) => {
-                if is_separate {
-                    self.queue(host).late.remove(&drive);
-                }
-                reply
-            }
-            Err(_) if reads.iter().any(|read| read.get.drive != drive) => {
-                reads.iter_mut().for_each(|read| read.is_separate = true);
-                return reads;
-            }
-            Err(_) => {
-                self.queue(host).late.insert(drive);
-                for late in reads.iter_mut().filter_map(|read| read.late.take()) {
-                    // The reader may have left.
-                    let _ = late.send(());
-                }
-                tokio::select! {
-                    biased;
-                    reply = sent => reply,
-                    _ = join_all(reads.iter_mut().map(|read| read.blocks.closed())) => return Vec::new(),
-                }
-            }
-        };
-        for (index, read) in reads.into_iter().enumerate() {
-            let found = reply.as_ref().map(|all| all.get(index)?.as_ref().map(detached)).map_err(String::clone);
-            if let Some(found) = found.transpose() {
-                let _ = read.blocks.send(found);
-            }
-        }
-        Vec::new()
+        let inbox = inbox.get_or_init(|| {
+            let (inbox, reads) = mpsc::unbounded_channel();
+            tokio::spawn(Loop::new(self.cluster.clone(), self.hedge_policy.clone()).run(reads));
+            inbox
+        });
+        let (caller, outcome) = oneshot::channel();
+        let (index, first_block, blocks) = (piece.index, piece.blocks.start, piece.blocks.len() as u32);
+        // If the loop has ended with its runtime, this closes `outcome`.
+        let _ = inbox.send(Read { stripe, index, first_block, blocks, caller });
+        Some((counted, Some(outcome)))
     }
 }
 
-/// Groups reads by host, with those of a drive together.
-fn batches(mut reads: Vec<QueuedGet>) -> Vec<Vec<QueuedGet>> {
-    let target = |read: &QueuedGet| (read.host, read.is_separate.then_some(read.get.drive));
-    reads.sort_by_key(|read| (target(read), read.get.drive));
-    let mut batches: Vec<Vec<QueuedGet>> = Vec::new();
-    for read in reads {
-        match batches.last_mut() {
-            Some(last) if last.len() < GETS_PER_BATCH && target(&last[0]) == target(&read) => last.push(read),
-            _ => batches.push(vec![read]),
+/// A read whose drive has been chosen.
+struct Routed {
+    get: GetChunk,
+    caller: oneshot::Sender<Outcome>,
+}
+
+/// The reads for one host that have not been sent.
+struct Queue {
+    reads: Vec<Routed>,
+    /// The shortest of theirs.
+    hedge_delay: Duration,
+    /// It waits at most for the batches with lower numbers. `None` until the iteration that has begun it ends.
+    behind: Option<u64>,
+}
+
+/// A request in flight.
+struct Batch {
+    host: HostId,
+    reads: Vec<Routed>,
+    sent_at: Instant,
+    late_at: Instant,
+}
+
+struct Loop {
+    cluster: Cluster,
+    hedge_policy: Arc<[Mutex<HedgePolicy>; 2]>,
+    map: Option<Arc<ClusterMap>>,
+    /// Those of the map's hosts that have been used.
+    peers: FxHashMap<HostId, Peer>,
+    queues: BTreeMap<HostId, Queue>,
+    /// By number. A batch that is late leaves this before its request has ended.
+    batches: BTreeMap<u64, Batch>,
+    next_number: u64,
+    requests: FuturesUnordered<BoxFuture<'static, (u64, batch::Reply)>>,
+}
+
+fn of_hot_drives(hedge_policy: &[Mutex<HedgePolicy>; 2]) -> MutexGuard<'_, HedgePolicy> {
+    hedge_policy[DriveClass::Hot as usize].lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Loop {
+    fn new(cluster: Cluster, hedge_policy: Arc<[Mutex<HedgePolicy>; 2]>) -> Self {
+        let (peers, queues, batches, requests) = Default::default();
+        Self { cluster, hedge_policy, map: None, peers, queues, batches, next_number: 0, requests }
+    }
+
+    async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Read>) {
+        let (mut timer, mut reads, mut replies) = (pin!(tokio::time::sleep(Duration::ZERO)), Vec::new(), Vec::new());
+        loop {
+            tokio::select! {
+                biased;
+                Some(reply) = self.requests.next() => replies.push(reply),
+                // After a pause of the process, the connections' tasks may have the replies.
+                () = &mut timer, if !self.batches.is_empty() => tokio::task::yield_now().await,
+                read = inbox.recv() => {
+                    let Some(read) = read else { return };
+                    reads.push(read);
+                    // The tasks that are ready may add their reads.
+                    tokio::task::yield_now().await;
+                }
+            }
+            replies.extend(std::iter::from_fn(|| self.requests.next().now_or_never().flatten()));
+            reads.extend(std::iter::from_fn(|| inbox.try_recv().ok()));
+            let now = Instant::now();
+            self.deliver(&mut replies, now);
+            for (_, late) in self.batches.extract_if(.., |_, batch| batch.late_at <= now) {
+                self.peers.remove(&late.host);
+                // A caller may have left.
+                late.reads.into_iter().for_each(|read| drop(read.caller.send(Err(late.sent_at))));
+            }
+            self.route(&mut reads);
+            self.send_due(now);
+            // Setting a timer takes a lock of the runtime, so one that is too early is left to expire.
+            if let Some(next) = self.batches.values().map(|batch| batch.late_at).min()
+                && !(now < timer.deadline() && timer.deadline() <= next)
+            {
+                timer.as_mut().reset(next);
+            }
         }
     }
-    batches
+
+    /// Passes replies on to the callers, and records the latencies of the reads that they complete.
+    fn deliver(&mut self, replies: &mut Vec<(u64, batch::Reply)>, now: Instant) {
+        let mut latencies = Vec::new();
+        for (number, reply) in replies.drain(..) {
+            let Some(Batch { host, reads, sent_at, .. }) = self.batches.remove(&number) else { continue };
+            let found = reply.unwrap_or_else(|_| {
+                // The host may have been redirected.
+                self.peers.remove(&host);
+                Arc::default()
+            });
+            for (index, Routed { get, caller }) in reads.into_iter().enumerate() {
+                let blocks = found.get(index).and_then(Option::as_ref).map(detached);
+                latencies.extend(blocks.is_some().then_some((get.drive, get.blocks, now - sent_at)));
+                let _ = caller.send(blocks.ok_or(sent_at));
+            }
+        }
+        if !latencies.is_empty() {
+            let mut policy = of_hot_drives(&self.hedge_policy);
+            latencies.into_iter().for_each(|(drive, blocks, time)| policy.took(drive, blocks, time.as_nanos() as u64));
+        }
+    }
+
+    /// Moves reads to the queues of their hosts, and drops those that are not for the short path.
+    fn route(&mut self, reads: &mut Vec<Read>) {
+        if reads.is_empty() {
+            return;
+        }
+        if self.map.as_ref().is_none_or(|map| map.epoch < self.cluster.epoch()) {
+            self.map = self.cluster.known_map();
+            self.peers.clear();
+        }
+        let mut policy = of_hot_drives(&self.hedge_policy);
+        for Read { stripe, index, first_block, blocks, caller } in reads.drain(..) {
+            let Some((host, drive)) = self.map.as_ref().and_then(|map| source(map, stripe, index)) else { continue };
+            let Some(hedge_delay) = policy.begin_if_on_time(drive, blocks).map(Duration::from_nanos) else { continue };
+            let queue = self.queues.entry(host).or_insert(Queue { reads: Vec::new(), hedge_delay, behind: None });
+            queue.hedge_delay = queue.hedge_delay.min(hedge_delay);
+            queue.reads.push(Routed { get: GetChunk { drive, stripe, index, first_block, blocks }, caller });
+        }
+    }
+
+    fn send_due(&mut self, now: Instant) {
+        let hosts = self.map.as_ref().map_or(0, |map| map.hosts.len());
+        let depth = self.queues.values().map(|queue| queue.reads.len()).sum::<usize>()
+            + self.batches.values().map(|batch| batch.reads.len()).sum::<usize>();
+        let is_deep = depth >= DEEP_READS.max(hosts * (WANTED_READS - 1));
+        self.send(now, |queue| queue.reads.len() >= WANTED_READS || (queue.behind.is_none() && !is_deep));
+        let (oldest, next) = (self.batches.keys().next().copied(), self.next_number);
+        self.send(now, |queue| {
+            let behind = *queue.behind.get_or_insert(next);
+            oldest.is_none_or(|oldest| oldest >= behind)
+        });
+    }
+
+    /// Sends the queues that are due.
+    fn send(&mut self, now: Instant, mut is_due: impl FnMut(&mut Queue) -> bool) {
+        let Some(map) = &self.map else { return };
+        for (host, Queue { mut reads, hedge_delay, .. }) in self.queues.extract_if(.., |_, queue| is_due(queue)) {
+            let Some(peer) = self.peers.get(&host).cloned().or_else(|| self.cluster.host(map, host)) else { continue };
+            self.peers.entry(host).or_insert_with(|| peer.clone());
+            reads.sort_by_key(|read| read.get.drive);
+            while !reads.is_empty() {
+                let rest = reads.split_off(reads.len().min(GETS_PER_BATCH));
+                let reads = std::mem::replace(&mut reads, rest);
+                let gets = reads.iter().map(|read| read.get.clone()).collect();
+                let (cluster, peer, number) = (self.cluster.clone(), peer.clone(), self.next_number);
+                self.requests.push(async move { (number, batch::send(&cluster, &peer, gets).await) }.boxed());
+                self.batches
+                    .insert(number, Batch { host, reads, sent_at: now, late_at: now + hedge_delay * LATE_DELAYS });
+                self.next_number += 1;
+            }
+        }
+    }
+}
+
+/// The drive of a chunk, if that may be in a batch. A batch waits for its slowest read, and the new drive of a moving slot
+/// often lacks the chunk.
+fn source(map: &ClusterMap, stripe: StripeId, index: u8) -> Option<(HostId, DriveId)> {
+    let group = map.group(stripe.pg()).filter(|group| group.class() == DriveClass::Hot)?;
+    let drive = group.holders(index).next().filter(|drive| group.moving(index).is_none() && map.drive_is_up(*drive))?;
+    Some((map.drive(drive)?.host, drive))
 }
 
 /// Blocks that a cache can keep without the rest of their reply. Caches copy only what is in the pool.

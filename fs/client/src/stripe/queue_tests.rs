@@ -1,4 +1,4 @@
-use forebay_cache::HedgePolicy;
+use futures::future::join_all;
 
 use super::*;
 use crate::stripe::Stripes;
@@ -7,70 +7,107 @@ use crate::stripe::tests::{Bench, FAULTS, Fault};
 const BLOCK: usize = limits::BLOCK_BYTES;
 const NEVER: Duration = Duration::from_secs(3600);
 
-/// Moves all drives to one host, and returns that.
-fn on_one_host(bench: &Bench) -> HostId {
+/// Moves all drives to one host.
+fn on_one_host(bench: &Bench) {
     let mut map = (*bench.stripes.cluster.known_map().unwrap()).clone();
     let host = map.hosts[0].id;
     map.drives.iter_mut().for_each(|drive| drive.host = host);
     map.epoch = map.epoch.next();
     bench.stripes.cluster.learn(map);
-    host
+}
+
+/// Gives all drives this hedge delay, and no late read.
+fn set_hedge_delay(bench: &Bench, delay: Duration) {
+    let mut policy = HedgePolicy::with_patience(delay.as_nanos() as u64);
+    (0..32).flat_map(|_| &bench.group).for_each(|drive| policy.took(*drive, 1, 0));
+    *of_hot_drives(&bench.stripes.hedge_policy) = policy;
+}
+
+/// Reads one block of each of these chunks at once, and returns the number of requests.
+async fn requests(bench: &Bench, chunks: impl Iterator<Item = usize>) -> usize {
+    let read = async |(n, chunk): (usize, usize)| {
+        let at = (chunk * 3 + n % 2) * BLOCK;
+        assert!(bench.read(at, at + BLOCK).await.is_ok_and(|read| read == bench.data[at..at + BLOCK]));
+    };
+    join_all(chunks.enumerate().map(read)).await;
+    bench.drives.reads.swap(0, Relaxed) as usize
+}
+
+/// Makes it seem that other reads are in flight, so that all are queued.
+fn queue_all(stripes: &Stripes) -> &GetQueues {
+    stripes.cluster.learn_level(Level::FIVE);
+    let queues = stripes.queues.as_ref().unwrap();
+    queues.entrances[0].in_flight.store(UNQUEUED, Relaxed);
+    queues
+}
+
+fn offer(bench: &Bench, index: u8) -> oneshot::Receiver<Outcome> {
+    let piece = Piece { index, bytes: 0..1, blocks: 0..1, stripe_offset: 0 };
+    queue_all(&bench.stripes).offer(bench.at.stripe, &piece).unwrap().1.unwrap()
 }
 
 #[tokio::test]
 async fn concurrent_small_reads_take_one_request_per_host_and_survive_what_single_reads_do() {
-    let mut bench = Bench::new().await;
-    let patient = [NEVER.as_nanos() as u64; 2].map(HedgePolicy::with_patience).map(Mutex::new);
-    bench.stripes = Stripes { hedge_policy: Arc::new(patient), ..bench.stripes.clone() };
-    let requests = async |depth: usize| {
-        let read = async |n: usize| {
-            let at = n % 11 * BLOCK;
-            assert!(bench.read(at, at + BLOCK).await.is_ok_and(|read| read == bench.data[at..at + BLOCK]));
-        };
-        join_all((0..depth).map(read)).await;
-        bench.drives.reads.swap(0, Relaxed) as usize
-    };
-    // Reads are queued once their drives have a hedge delay.
-    requests(128).await;
-    assert_eq!(requests(32).await, 32, "hosts of the previous release get no batch");
+    let bench = Bench::with_timeout(NEVER).await;
+    set_hedge_delay(&bench, NEVER);
+    let at_depth = async |depth: usize| requests(&bench, (0..depth).map(|n| n % 4)).await;
+    assert_eq!(at_depth(32).await, 32, "hosts of the previous release get no batch");
     bench.stripes.cluster.learn_level(Level::FIVE);
-    assert_eq!(requests(UNQUEUED).await, UNQUEUED);
-    assert_eq!(requests(32).await, UNQUEUED + 4);
+    assert_eq!(at_depth(UNQUEUED).await, UNQUEUED);
+    assert_eq!(at_depth(32).await, UNQUEUED + 4);
     on_one_host(&bench);
-    assert_eq!(requests(32).await, UNQUEUED + 1);
-    assert_eq!(requests(UNQUEUED + GETS_PER_BATCH + 1).await, UNQUEUED + 2);
+    assert_eq!(at_depth(32).await, UNQUEUED + 1);
+    assert_eq!(at_depth(UNQUEUED + GETS_PER_BATCH + 1).await, UNQUEUED + 2);
+    let loops = || bench.stripes.queues.iter().flat_map(|it| &it.entrances).filter_map(|it| it.inbox.get()).count();
+    assert_eq!(loops(), 1);
+    at_depth(2 * READS_PER_LOOP + 1).await;
+    assert_eq!(loops(), 3);
     for fault in FAULTS {
         bench.break_drives(&[(0, fault), (2, fault)]);
-        requests(32).await;
+        at_depth(32).await;
     }
+    bench.break_drives(&[]);
+    bench.give(&[1]);
+    bench.down(&[]);
+    assert!(offer(&bench, 1).await.is_err(), "a slot that moves is not for the short path");
 }
 
 #[tokio::test]
 async fn a_stalled_drive_holds_back_no_other_drive_of_its_host() {
     let bench = Bench::with_timeout(NEVER).await;
-    let (host, queues) = (on_one_host(&bench), bench.stripes.queues.clone().unwrap());
-    bench.stripes.cluster.learn_level(Level::FIVE);
-    queues.in_flight.store(UNQUEUED, Relaxed);
-    // Returns the read of the first chunk, after the others have their blocks.
-    let read_chunks = async |hedge_delay: Duration| {
-        let offer = |index: u8| {
-            let drive = bench.group[usize::from(index)];
-            let get = GetChunk { drive, stripe: bench.at.stripe, index, first_block: 0, blocks: 1 };
-            queues.offer(host, get, hedge_delay).1.unwrap()
-        };
-        let [first, others @ ..] = [0, 1, 2, 3].map(offer);
-        for (index, (blocks, _)) in (1..).zip(others) {
-            let found = tokio::time::timeout(Duration::from_secs(100), blocks).await.expect("held back");
-            assert!(found.unwrap().unwrap() == bench.data[index * 3 * BLOCK..][..BLOCK]);
-        }
-        first
-    };
+    on_one_host(&bench);
+    queue_all(&bench.stripes);
+    set_hedge_delay(&bench, Duration::from_millis(1));
     bench.break_drives(&[(0, Fault::Stalls)]);
-    read_chunks(Duration::from_millis(1)).await.1.await.expect("its reader may hedge");
-    read_chunks(NEVER).await;
-    bench.break_drives(&[]);
-    read_chunks(NEVER).await.0.await.unwrap().unwrap();
-    bench.drives.reads.store(0, Relaxed);
-    read_chunks(NEVER).await;
-    assert_eq!(bench.drives.reads.load(Relaxed), 1, "a drive that is on time again shares batches");
+    let stalled = tokio::time::timeout(Duration::from_secs(100), requests(&bench, 0..4));
+    stalled.await.expect("held back");
+    assert!(offer(&bench, 0).await.is_err(), "a late drive is not for the short path");
+    let bench = Bench::with_timeout(NEVER).await;
+    on_one_host(&bench);
+    queue_all(&bench.stripes);
+    set_hedge_delay(&bench, NEVER);
+    of_hot_drives(&bench.stripes.hedge_policy).took(bench.group[0], 1, u64::MAX);
+    assert_eq!(requests(&bench, 0..4).await, 2);
+    assert_eq!(requests(&bench, 0..4).await, 1, "a drive that is on time again shares batches");
+}
+
+#[tokio::test]
+async fn a_read_waits_for_others_only_in_a_deep_queue_and_behind_older_batches() {
+    let bench = Bench::with_timeout(NEVER).await;
+    set_hedge_delay(&bench, NEVER);
+    let mut one = Loop::new(bench.stripes.cluster.clone(), bench.stripes.hedge_policy.clone());
+    // Returns the number of reads that wait afterwards.
+    let add = |one: &mut Loop, index: u8, count: usize| {
+        let read = |_| Read { stripe: bench.at.stripe, index, first_block: 0, blocks: 1, caller: oneshot::channel().0 };
+        one.route(&mut (0..count).map(read).collect());
+        one.send_due(Instant::now());
+        one.queues.values().map(|queue| queue.reads.len()).sum::<usize>()
+    };
+    assert_eq!([add(&mut one, 0, 1), add(&mut one, 1, 1), add(&mut one, 0, 30)], [0, 0, 0]);
+    assert_eq!([add(&mut one, 1, WANTED_READS - 1), add(&mut one, 1, 1)], [WANTED_READS - 1, 0]);
+    assert_eq!(add(&mut one, 2, 1), 1);
+    let older = one.next_number;
+    assert_eq!(add(&mut one, 3, 32), 1);
+    one.deliver(&mut (0..older).map(|number| (number, Ok(Arc::default()))).collect(), Instant::now());
+    assert_eq!(add(&mut one, 0, 0), 0);
 }

@@ -6,23 +6,29 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use nix::errno::Errno;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::pause::Gate;
 use super::pending::{Context, PARKED, Pending};
+use super::permits::{Permit, Permits};
 use super::requests::Requests;
+use super::runner::Runner;
 use crate::Filesystem;
 use crate::abi::{Dialect, NodeId, Opcode, Operation, Reply, Request, decode};
 use crate::transport::{Lane, Received, Ticket};
 
 /// Maximum number of requests in flight. Further ones queue in the kernel.
-pub(super) const MAX_REQUESTS: u32 = 16_384;
+const MAX_REQUESTS: usize = 16_384;
 /// Maximum number of lock waits. Further ones fail with `ENOLCK`.
 const MAX_LOCK_WAITS: usize = 65_536;
+/// How often a reader looks for a permit while all are taken.
+const PERMIT_POLL: Duration = Duration::from_millis(1);
+/// Shorter reads share their lane's task. Longer ones have enough work to spread over the runtime's threads.
+const SMALL_READ_BYTES: u32 = 64 << 10;
 
 /// Heap slot for a request's future, which is large. The next request reuses it if this one completed without waiting.
 type Place<W> = Option<Pin<Box<Option<W>>>>;
@@ -33,26 +39,25 @@ pub(super) struct Dispatcher<F> {
     requests: Arc<Requests>,
     runtime: Handle,
     dialect: Dialect,
-    permits: Arc<Semaphore>,
-    lock_permits: Arc<Semaphore>,
+    permits: Arc<Permits>,
+    lock_permits: Arc<Permits>,
 }
 
 impl<F: Filesystem> Dispatcher<F> {
     pub fn new(filesystem: Arc<F>, requests: Arc<Requests>, runtime: Handle, dialect: Dialect) -> Self {
-        let permits = Arc::new(Semaphore::new(MAX_REQUESTS as usize));
-        let lock_permits = Arc::new(Semaphore::new(MAX_LOCK_WAITS));
+        let (permits, lock_permits) = (Permits::new(MAX_REQUESTS), Permits::new(MAX_LOCK_WAITS));
         Self { filesystem, requests, runtime, dialect, permits, lock_permits }
     }
 
-    /// The semaphore that limits requests in flight. Closing it makes all requests fail.
-    pub fn permits(&self) -> Arc<Semaphore> {
+    /// The permits of requests in flight. Closing them makes all requests fail.
+    pub fn permits(&self) -> Arc<Permits> {
         self.permits.clone()
     }
 
     /// Serves a lane on the calling thread until it ends.
     pub fn serve(&self, lane: &mut dyn Lane, gate: &Gate) -> std::io::Result<()> {
         let _within = self.runtime.enter();
-        let (mut place, reader) = (None, gate.enter());
+        let (mut place, reader, runner) = (None, gate.enter(), Runner::start(&self.runtime));
         loop {
             reader.pass();
             let (bytes, ticket) = match lane.receive()? {
@@ -62,7 +67,9 @@ impl<F: Filesystem> Dispatcher<F> {
             };
             reader.has_read();
             if let Some((pending, operation)) = self.take(bytes, ticket) {
-                self.begin(pending.clone(), || self.execute(pending, operation), &mut place);
+                let is_small_read = matches!(&operation, Operation::Read(read) if read.size < SMALL_READ_BYTES);
+                let runner = is_small_read.then_some(&runner);
+                self.begin(pending.clone(), || self.execute(pending, operation), &mut place, runner);
             }
         }
     }
@@ -71,7 +78,7 @@ impl<F: Filesystem> Dispatcher<F> {
     pub fn run_again(&self, bytes: Bytes, ticket: Ticket) {
         let _within = self.runtime.enter();
         if let Some((pending, operation)) = self.take(bytes, ticket) {
-            self.begin(pending.clone(), || self.execute(pending, operation), &mut None);
+            self.begin(pending.clone(), || self.execute(pending, operation), &mut None, None);
         }
     }
 
@@ -115,10 +122,9 @@ impl<F: Filesystem> Dispatcher<F> {
             let (pending, affects_results) = (&context.pending, operation.stores() || operation.reads());
             let answer = {
                 let mut answer = pin!(perform(&*filesystem, &context, operation));
-                let mut broken = pin!(pending.until_cancelled());
                 poll_fn(|task| match answer.as_mut().poll(task) {
                     Poll::Ready(answer) => Poll::Ready(Ok(answer)),
-                    Poll::Pending => broken.as_mut().poll(task).map(Err),
+                    Poll::Pending => pending.poll_cancelled(task).map(Err),
                 })
                 .await
             };
@@ -149,16 +155,19 @@ impl<F: Filesystem> Dispatcher<F> {
 
     /// Runs a request on this thread until it would block, and the rest on the runtime, which saves a thread switch for
     /// requests that never wait. `place` is the previous request's slot, if free. The future is large, so it is built
-    /// there to avoid moving it.
+    /// there to avoid moving it. Without a `runner`, the rest gets a task of its own.
     fn begin<W: Future<Output = ()> + Send + 'static>(
         &self,
         pending: Arc<Pending>,
         work: impl FnOnce() -> W,
         place: &mut Place<W>,
+        runner: Option<&Runner>,
     ) {
         let mut at = place.take().unwrap_or_else(|| Box::pin(None));
         at.set(Some(work()));
-        let mut task = std::task::Context::from_waker(Waker::noop());
+        let job = runner.map(Runner::job);
+        let waker = job.clone().map(Waker::from);
+        let mut task = std::task::Context::from_waker(waker.as_ref().unwrap_or(Waker::noop()));
         match catch_unwind(AssertUnwindSafe(|| poll_at(&mut at, &mut task).is_ready())) {
             Ok(true) => {
                 at.set(None);
@@ -176,21 +185,27 @@ impl<F: Filesystem> Dispatcher<F> {
         pending.has_waited.store(true, Ordering::Relaxed);
         self.requests.add(&pending);
         let over = RequestGuard { requests: self.requests.clone(), pending, _permit: permit };
-        self.runtime.spawn(async move {
+        let rest = async move {
             poll_fn(|task| poll_at(&mut at, task)).await;
             drop(over);
-        });
+        };
+        match job {
+            Some(job) => job.start(Box::pin(rest)),
+            None => drop(self.runtime.spawn(rest)),
+        }
     }
 
     /// Takes a permit for one more request. Returns `None` if too many are waiting for locks, or after a close.
-    fn permit(&self, pending: &Pending) -> Option<OwnedSemaphorePermit> {
+    fn permit(&self, pending: &Pending) -> Option<Permit> {
         if pending.waits_for_lock {
-            return self.lock_permits.clone().try_acquire_owned().ok();
+            return self.lock_permits.take();
         }
-        match self.permits.clone().try_acquire_owned() {
-            Ok(permit) => Some(permit),
-            // This wait is bounded, because every request in flight has a deadline.
-            Err(_) => self.runtime.block_on(self.permits.clone().acquire_owned()).ok(),
+        loop {
+            match self.permits.take() {
+                // Nothing signals a free permit, because every request would pay for that.
+                None if !self.permits.is_closed() => std::thread::sleep(PERMIT_POLL),
+                permit => return permit,
+            }
         }
     }
 }
@@ -199,7 +214,7 @@ impl<F: Filesystem> Dispatcher<F> {
 struct RequestGuard {
     requests: Arc<Requests>,
     pending: Arc<Pending>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl Drop for RequestGuard {

@@ -1,9 +1,10 @@
 //! Serves a mount: INIT negotiation, reader threads, and the table of waiting requests.
 //!
 //! [`Session::start`] replies to the kernel's INIT, then opens the configured number of lanes (request channels), each
-//! with a thread. A thread runs a request until it would block. The rest continues as a task on the runtime, monitored
-//! by [`requests`]. The session ends when the kernel has closed every lane: after `umount`, an abort through
-//! `/sys/fs/fuse/connections`, or process exit. [`Control`] pauses a session for the next program of the process.
+//! with a thread. A thread runs a request until it would block. The rest continues on the runtime, monitored by
+//! [`requests`]: as a task, or for a small read in the lane's [`runner`]. The session ends when the kernel has closed
+//! every lane: after `umount`, an abort through `/sys/fs/fuse/connections`, or process exit. [`Control`] pauses a
+//! session for the next program of the process.
 //!
 //! Invariants:
 //!
@@ -19,9 +20,11 @@ mod notifier;
 pub mod own_calls;
 mod pause;
 mod pending;
+mod permits;
 mod probe;
 mod process;
 mod requests;
+mod runner;
 
 use std::io;
 use std::sync::Arc;
@@ -30,13 +33,14 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use crate::Filesystem;
 use crate::abi::{DecodeError, Dialect, Operation, Reply, decode};
 use crate::transport::{Classic, Lane, Received, Transport, pin};
-use dispatch::{Dispatcher, MAX_REQUESTS};
+use dispatch::Dispatcher;
 use pause::Gate;
+use permits::Permits;
 use requests::Requests;
 
 pub use blocking::Blocking;
@@ -95,7 +99,7 @@ pub struct Session {
 
 /// A handle for waiting on the requests in flight.
 #[derive(Clone)]
-pub struct InFlight(Arc<Semaphore>);
+pub struct InFlight(Arc<Permits>);
 
 impl InFlight {
     /// Fails every request with `ENOTCONN` from now on, so a flush that follows covers all that applications saw succeed.
@@ -104,7 +108,7 @@ impl InFlight {
         // Waiting for the permits instead would block the reader threads, which also deliver the callers' signals.
         self.0.close();
         let drained = async {
-            while self.0.available_permits() < MAX_REQUESTS as usize {
+            while self.0.are_any_taken() {
                 tokio::time::sleep(DRAIN_POLL).await;
             }
         };

@@ -3,9 +3,11 @@
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::task::AtomicWaker;
 use nix::errno::Errno;
 use tokio::sync::Notify;
 
@@ -19,6 +21,14 @@ pub(super) const PARKED: Errno = Errno::ERESTART;
 const RESENT: u64 = 1 << 63;
 
 type Cleanup = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+#[derive(Default)]
+struct DueReply {
+    /// Taken by whichever side sends the reply.
+    ticket: Option<Ticket>,
+    /// Guards that are dropped after the reply is sent.
+    held: Vec<Box<dyn Send>>,
+}
 
 /// A request in flight.
 pub(super) struct Pending {
@@ -36,17 +46,18 @@ pub(super) struct Pending {
     pub interrupted: OnceLock<Instant>,
     /// The ids that replace the caller's.
     acts_as: OnceLock<Caller>,
-    /// Guards that are dropped after the reply is sent.
-    held: Mutex<Vec<Box<dyn Send>>>,
     /// Cleanup to await before replying with `EINTR`.
     before_interruption: Mutex<Option<Cleanup>>,
     parts: AtomicBool,
-    /// Taken by whichever side sends the reply.
-    ticket: Mutex<Option<Ticket>>,
+    reply: Mutex<DueReply>,
+    /// Whether the ticket is still there. It changes under the lock of `reply`.
+    is_open: AtomicBool,
     /// The errno it was cancelled with, or 0.
     broken: AtomicI32,
     /// When it was cancelled.
     cancelled_at: OnceLock<Instant>,
+    /// These wake the dispatcher's future, and all others that wait for the cancellation.
+    handler: AtomicWaker,
     wake: Notify,
 }
 
@@ -61,12 +72,13 @@ impl Pending {
             has_waited: AtomicBool::new(false),
             interrupted: OnceLock::new(),
             acts_as: OnceLock::new(),
-            held: Mutex::default(),
             before_interruption: Mutex::default(),
             parts: AtomicBool::new(false),
-            ticket: Mutex::new(Some(ticket)),
+            reply: Mutex::new(DueReply { ticket: Some(ticket), held: Vec::new() }),
+            is_open: AtomicBool::new(true),
             broken: AtomicI32::new(0),
             cancelled_at: OnceLock::new(),
+            handler: AtomicWaker::new(),
             wake: Notify::new(),
         })
     }
@@ -75,27 +87,35 @@ impl Pending {
         self.header.caller.pid
     }
 
+    fn take_reply(&self) -> DueReply {
+        if !self.is_open() {
+            return DueReply::default();
+        }
+        let mut reply = self.reply.lock().unwrap_or_else(PoisonError::into_inner);
+        self.is_open.store(false, Ordering::Release);
+        if reply.ticket.is_some() { std::mem::take(&mut *reply) } else { DueReply::default() }
+    }
+
     /// Takes over the duty to reply, unless a reply has been sent.
     pub fn take_ticket(&self) -> Option<Ticket> {
-        self.ticket.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.take_reply().ticket
     }
 
     /// Sends the reply, unless one has already been sent.
     pub fn answer(&self, answer: Result<Reply, Errno>) {
-        let Some(ticket) = self.take_ticket() else { return };
+        let DueReply { ticket: Some(ticket), held } = self.take_reply() else { return };
         let Header { opcode, unique, node, .. } = self.header;
         match ticket.answer(answer).map_err(|error| (error.raw_os_error(), error)) {
             // The mount ended or was aborted before the reply.
             Ok(()) | Err((Some(nix::libc::ENOENT | nix::libc::ENODEV | nix::libc::EPERM), _)) => {}
             Err((_, error)) => tracing::error!(?opcode, unique, node = node.0, %error, "the kernel rejected a reply"),
         }
-        let held = std::mem::take(&mut *self.held.lock().unwrap_or_else(PoisonError::into_inner));
         drop(held);
     }
 
     /// Whether no reply has been sent yet.
     pub fn is_open(&self) -> bool {
-        self.ticket.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.is_open.load(Ordering::Acquire)
     }
 
     /// Cancels the request. Its handler stops and replies with `errno`.
@@ -103,6 +123,7 @@ impl Pending {
         if self.broken.compare_exchange(0, errno as i32, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
             // Only the first caller gets here.
             let _ = self.cancelled_at.set(Instant::now());
+            self.handler.wake();
             self.wake.notify_waiters();
         }
     }
@@ -125,6 +146,12 @@ impl Pending {
     /// Whether the handler has stopped and the reply is only waiting for that cleanup.
     pub fn parts(&self) -> bool {
         self.parts.load(Ordering::Acquire)
+    }
+
+    /// [`Self::until_cancelled`] for the dispatcher's future alone. It takes no lock.
+    pub fn poll_cancelled(&self, task: &std::task::Context<'_>) -> Poll<Errno> {
+        self.handler.register(task.waker());
+        self.broken().map_or(Poll::Pending, |(errno, _)| Poll::Ready(errno))
     }
 
     /// Waits until the request is cancelled, and returns the errno to reply with.
@@ -191,7 +218,7 @@ impl Context {
 
     /// Keeps `guard` alive until the reply has been written to the kernel.
     pub fn hold(&self, guard: impl Send + 'static) {
-        self.pending.held.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(guard));
+        self.pending.reply.lock().unwrap_or_else(PoisonError::into_inner).held.push(Box::new(guard));
     }
 
     /// Delays an `EINTR` reply until `parting` completes. It must complete by itself soon after the method's future is

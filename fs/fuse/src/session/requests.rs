@@ -50,15 +50,21 @@ const READ_CHECK_AGE: Duration = Duration::from_secs(1);
 const MARGIN: Duration = Duration::from_secs(1);
 /// Maximum duration of a request that makes progress, in multiples of the timeout.
 const LONGEST: u32 = 10;
-/// Maximum number of INTERRUPTs kept whose request has not been seen. Far more than the number of threads that can be
-/// between reading a request and adding it.
-const EARLY_MAX: usize = 1024;
+/// Maximum number of INTERRUPTs kept in each part whose request has not been seen. Far more than the number of threads
+/// that can be between reading a request and adding it.
+const EARLY_MAX: usize = 128;
+/// The waiting requests are split by their ids, so that threads rarely meet.
+const PARTS: usize = 32;
 /// Maximum number of exiting callers tracked. A full table is cleared.
 const ENDING_MAX: usize = 4096;
 
 /// The table of waiting requests.
 pub(super) struct Requests {
+    parts: [Part; PARTS],
+    /// Never locked by a thread that holds a part.
     table: Mutex<Table>,
+    /// Set while the monitor thread may be waiting for `busy`.
+    is_asleep: AtomicBool,
     /// Wakes the monitor thread when a request is added.
     busy: Condvar,
     timeout: Duration,
@@ -68,42 +74,68 @@ pub(super) struct Requests {
 }
 
 #[derive(Default)]
-struct Table {
-    waiting: HashMap<u64, Arc<Pending>>,
+#[repr(align(128))]
+struct Part(Mutex<Waiting>);
+
+#[derive(Default)]
+struct Waiting {
+    requests: HashMap<u64, Arc<Pending>>,
     early: VecDeque<u64>,
+}
+
+impl Part {
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Default)]
+struct Table {
     /// Lock waits that run again after a pause, by id. The kernel's ids rise.
     parked: BTreeMap<u64, (Bytes, Ticket)>,
     /// Exiting callers whose FLUSH had to wait, and since when.
     ending: HashMap<u32, Instant>,
     /// Callers whose requests were cancelled by a termination signal, and since when.
     terminating: HashMap<u32, Instant>,
-    asleep: bool,
     over: bool,
 }
 
 impl Requests {
     pub fn new(timeout: Duration, is_hard: bool) -> Arc<Self> {
-        Arc::new(Self { table: Mutex::default(), busy: Condvar::new(), timeout, is_hard, told: AtomicBool::new(false) })
+        let (parts, table, is_asleep, busy, told) = Default::default();
+        Arc::new(Self { parts, table, is_asleep, busy, timeout, is_hard, told })
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn part(&self, unique: u64) -> MutexGuard<'_, Waiting> {
+        // The kernel's ids are even.
+        self.parts[(unique / 2) as usize % PARTS].lock()
+    }
+
+    fn waiting(&self) -> Vec<Arc<Pending>> {
+        self.parts.iter().flat_map(|part| Vec::from_iter(part.lock().requests.values().cloned())).collect()
+    }
+
     /// Adds a waiting request.
     pub fn add(&self, request: &Arc<Pending>) {
-        let mut table = self.lock();
-        table.waiting.insert(request.header.unique, request.clone());
-        let early = table.early.iter().position(|unique| *unique == request.header.unique);
+        let mut part = self.part(request.header.unique);
+        part.requests.insert(request.header.unique, request.clone());
+        let early = part.early.iter().position(|unique| *unique == request.header.unique);
         if let Some(place) = early {
-            table.early.remove(place);
+            part.early.remove(place);
         }
+        drop(part);
         let timed_out = request.header.opcode == Opcode::Flush
-            && table.ending.get(&request.pid()).is_some_and(|since| since.elapsed() >= GRACE);
-        if std::mem::replace(&mut table.asleep, false) {
+            && self.lock().ending.get(&request.pid()).is_some_and(|since| since.elapsed() >= GRACE);
+        // The monitor sets this before it looks at the parts, and holds the table until it waits.
+        if self.is_asleep.load(Ordering::SeqCst) {
+            let _table = self.lock();
+            self.is_asleep.store(false, Ordering::SeqCst);
             self.busy.notify_one();
         }
-        drop(table);
         if timed_out {
             request.cancel(Errno::EINTR);
         } else if early.is_some() {
@@ -113,7 +145,7 @@ impl Requests {
 
     /// Removes a request after its reply.
     pub fn remove(&self, request: &Pending) {
-        self.lock().waiting.remove(&request.header.unique);
+        self.part(request.header.unique).requests.remove(&request.header.unique);
         if self.told.load(Ordering::Relaxed) && request.broken().is_none() {
             self.told.store(false, Ordering::Relaxed);
         }
@@ -121,31 +153,31 @@ impl Requests {
 
     /// Handles INTERRUPT: the caller of request `unique` has received a signal.
     pub fn interrupt(&self, unique: u64) {
-        let mut table = self.lock();
-        match table.waiting.get(&unique).cloned() {
+        let mut part = self.part(unique);
+        match part.requests.get(&unique).cloned() {
             Some(request) => {
-                drop(table);
+                drop(part);
                 self.signalled(&request);
             }
             None => {
-                if table.early.len() >= EARLY_MAX {
-                    table.early.pop_front();
+                if part.early.len() >= EARLY_MAX {
+                    part.early.pop_front();
                 }
-                table.early.push_back(unique);
+                part.early.push_back(unique);
             }
         }
     }
 
     /// The opcode and caller of each waiting request, except of lock waits that have not been cancelled.
     pub fn unfinished(&self) -> Vec<(Opcode, u32)> {
-        let table = self.lock();
-        let unfinished = table.waiting.values().filter(|request| !request.waits_for_lock || request.broken().is_some());
+        let unfinished =
+            self.waiting().into_iter().filter(|request| !request.waits_for_lock || request.broken().is_some());
         unfinished.map(|request| (request.header.opcode, request.pid())).collect()
     }
 
     /// Has the handlers of lock waits stop and [park](Self::park) them. Returns whether any has yet to do so.
     pub fn stop_lock_waits(&self) -> bool {
-        let waits: Vec<_> = self.lock().waiting.values().filter(|request| request.waits_for_lock).cloned().collect();
+        let waits: Vec<_> = self.waiting().into_iter().filter(|request| request.waits_for_lock).collect();
         waits.iter().for_each(|request| request.cancel(PARKED));
         waits.iter().any(|request| matches!(request.broken(), Some((PARKED, _))))
     }
@@ -179,19 +211,26 @@ impl Requests {
         let (mut seen, mut progress_at) = (progress(), Instant::now());
         loop {
             let mut table = self.lock();
-            while table.waiting.is_empty() && !table.over {
-                table.asleep = true;
+            loop {
+                self.is_asleep.store(true, Ordering::SeqCst);
+                if table.over || self.parts.iter().any(|part| !part.lock().requests.is_empty()) {
+                    break;
+                }
                 table = self.busy.wait(table).unwrap_or_else(PoisonError::into_inner);
+                // The request may have ended already. Sleeping again at once would cost each request a wake-up.
+                if !self.is_asleep.load(Ordering::SeqCst) {
+                    break;
+                }
             }
-            table.asleep = false;
+            self.is_asleep.store(false, Ordering::SeqCst);
             if !table.over {
                 table = self.busy.wait_timeout(table, CHECK_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
             }
             if table.over {
                 return;
             }
-            let waiting: Vec<Arc<Pending>> = table.waiting.values().cloned().collect();
             drop(table);
+            let waiting = self.waiting();
             let now = Instant::now();
             let current = progress();
             if current != seen {
@@ -299,11 +338,6 @@ impl Requests {
             let seconds = self.timeout.as_secs();
             tracing::warn!(?opcode, node, pid, seconds, "requests are failing: no reply within the mount's timeo");
         }
-    }
-
-    #[cfg(test)]
-    pub fn waiting(&self) -> usize {
-        self.lock().waiting.len()
     }
 }
 

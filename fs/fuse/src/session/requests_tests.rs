@@ -105,7 +105,7 @@ fn interrupt_before_its_request_is_applied() {
 fn unmatched_interrupts_are_bounded() {
     let stage = Stage::new(60_000);
     (0..10_000).for_each(|unique| stage.requests.interrupt(unique));
-    assert_eq!(stage.requests.lock().early.len(), EARLY_MAX);
+    assert_eq!(stage.requests.parts.iter().map(|part| part.lock().early.len()).sum::<usize>(), PARTS * EARLY_MAX);
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn dropped_request_gets_eio() {
     let stage = Stage::new(60_000);
     drop(stage.lookup(10, 0));
     assert_eq!(stage.told.0.lock().unwrap()[..], [(10, -nix::libc::EIO)]);
-    assert_eq!(stage.requests.waiting(), 0);
+    assert_eq!(stage.requests.waiting().len(), 0);
 }
 
 /// The handler has stopped by then, so the monitor does not reply for it.

@@ -492,3 +492,28 @@ fn the_check_of_workspace_shares_costs_a_user_nothing_in_their_own_tree() {
         assert!(as_user <= as_root + 5, "{as_root} RPCs as root, {as_user} as a user");
     });
 }
+
+#[test]
+fn independent_small_readers_share_requests_to_six_hosts_and_pass_a_dead_one() {
+    crate::simulate(async || {
+        const BLOCKS: usize = 4096;
+        let (mut world, content) = (Testbed::start(Plan::SIX).await, pattern(BLOCKS * 4096, 1));
+        let (writer, fs) = (world.mount("writer").await, world.mount("reader").await);
+        let ino = make(&writer, writer.root(), "table", content.clone()).await;
+        writer.unmount().await.unwrap();
+        fs.open(&ROOT, ino, true, false).await.unwrap();
+        let read_all = async |rounds: usize| {
+            let reader = async |first: usize| {
+                for at in (0..rounds).map(|round| (first * 128 + round).pow(2) * 77 % (BLOCKS - 3) * 4096) {
+                    assert!(fs.read(ino, at as u64, 4096).await.unwrap() == content[at..at + 4096]);
+                }
+            };
+            join_all((0..32).map(reader)).await;
+        };
+        // Reads are queued once their drives have a hedge delay.
+        read_all(8).await;
+        costs(&world, (stats::requests(Service::Chunk)[0], 0.25, 32 * 64), read_all(64)).await;
+        world.kill(5);
+        read_all(4).await;
+    });
+}

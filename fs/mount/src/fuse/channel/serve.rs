@@ -1,24 +1,25 @@
 //! The thread that serves a channel.
 //!
-//! It runs a read until that would wait, and leaves the rest to the runtime. The small reads that are already submitted
-//! behind such a read are a *burst*: one task runs them all, so that the client sends them in batches. It runs writes
-//! to their end, one after the other, so that a file grows without holes and a full write buffer holds the application
-//! back.
+//! It runs a read until that would wait, and leaves the rest to the runtime. Such a read and the small ones that are
+//! already submitted behind it are a *burst*: they share one task and one timer, and the client sends them in batches.
+//! It runs writes to their end, one after the other, so that a file grows without holes and a full write buffer holds
+//! the application back.
 
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use forebay_channel::RING_ENTRIES;
 use forebay_channel::daemon::Received;
 use forebay_channel::entry::{CHAINED, MORE, Operation, Outcome, Request};
 use forebay_channel::sys::Deadline;
-use forebay_fuse::abi::NodeId;
+use forebay_fuse::abi::{NodeId, Opcode};
 use forebay_types::InodeId;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use nix::libc::{EINVAL, EIO, ENOTCONN};
+use nix::libc::{EINVAL, EIO, ENOTCONN, ETIMEDOUT};
 
 use super::pieces::{CHANNEL_BYTES, PIECE_BYTES, Permit};
 use super::{Channel, Refusal};
@@ -37,7 +38,7 @@ const BURST_READS: usize = 64;
 
 /// Starts the thread. A `persistent` channel is not closed for being idle.
 pub(super) fn start(channel: Channel, persistent: bool) -> std::io::Result<()> {
-    let server = Server { channel: Arc::new(channel), is_chain_intact: false, unreported: None, burst: None };
+    let server = Server { channel: Arc::new(channel), is_chain_intact: false, unreported: None, burst: Vec::new() };
     server.channel.channels.gate.add(&server.channel);
     let run = move || {
         forebay_fuse::transport::unpin();
@@ -53,8 +54,8 @@ struct Server {
     /// A file that has been written since the kernel last heard of its size, and the end of those writes if all of them
     /// were done in full.
     unreported: Option<(InodeId, Option<u64>)>,
-    /// Present while small reads are collected. They must be started before this thread waits for anything.
-    burst: Option<Vec<PendingRead>>,
+    /// The reads that are being collected. They must be started before this thread waits for anything.
+    burst: Vec<PendingRead>,
 }
 
 impl Server {
@@ -149,9 +150,9 @@ impl Server {
     }
 
     fn start_burst(&mut self) {
-        if let Some(reads) = self.burst.take().filter(|reads| !reads.is_empty()) {
-            let reads: FuturesUnordered<_> = reads.into_iter().map(PendingRead::finish).collect();
-            self.channel.channels.runtime.spawn(reads.count());
+        if !self.burst.is_empty() {
+            let reads = self.burst.drain(..).collect();
+            self.channel.channels.runtime.spawn(self.channel.clone().finish(reads));
         }
     }
 
@@ -164,7 +165,7 @@ impl Server {
             channel.channels.runtime.block_on(channel.read_budget.take(cost))
         });
         let mut work = Box::pin(async move { channel.read(request).await });
-        if self.burst.is_none()
+        if self.burst.is_empty()
             && let Poll::Ready(outcome) = work.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {
             // A read that does not wait is too short to be worth timing.
@@ -176,15 +177,9 @@ impl Server {
             return;
         }
         let completion = Completion { channel: self.channel.clone(), tag, outcome: Outcome::Failed(EIO) };
-        let read = PendingRead { work, completion, _permit: permit };
-        if let Some(burst) = &mut self.burst {
-            burst.push(read);
-            if burst.len() == BURST_READS {
-                self.start_burst();
-            }
-        } else {
-            self.channel.channels.runtime.spawn(read.finish());
-            self.burst = is_small_read(&request).then(Vec::new);
+        self.burst.push(PendingRead { work, completion, began: Instant::now(), _permit: permit });
+        if self.burst.len() == BURST_READS || !is_small_read(&request) {
+            self.start_burst();
         }
     }
 }
@@ -194,6 +189,15 @@ fn is_small_read(request: &Request) -> bool {
 }
 
 impl Channel {
+    /// Runs a burst. Each read completes as soon as it ends.
+    async fn finish(self: Arc<Self>, mut reads: FuturesUnordered<PendingRead>) {
+        self.until_deadline(reads.by_ref().count()).await;
+        for late in &mut reads {
+            // The work cannot tell of its own timeout.
+            late.completion.outcome = self.noted(Opcode::Read, Outcome::Failed(ETIMEDOUT)).await;
+        }
+    }
+
     /// Counts a request for the application's job. A refused one is counted when it returns through the kernel.
     fn account(&self, work: fn(u64) -> Work, outcome: Outcome, time: Duration) {
         let Outcome::Done(bytes) = outcome else { return };
@@ -216,17 +220,18 @@ impl Drop for Server {
 struct PendingRead {
     work: BoxFuture<'static, Outcome>,
     completion: Completion,
+    began: Instant,
     _permit: Option<Permit>,
 }
 
-impl PendingRead {
-    async fn finish(mut self) {
-        let began = Instant::now();
-        let outcome = self.completion.channel.until_deadline(&mut self.work).await;
-        // The work cannot tell of its own timeout.
-        let outcome = self.completion.channel.noted(forebay_fuse::abi::Opcode::Read, outcome).await;
-        self.completion.channel.account(Work::Read, outcome, began.elapsed());
+impl Future for PendingRead {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<()> {
+        let outcome = ready!(self.work.as_mut().poll(task));
+        self.completion.channel.account(Work::Read, outcome, self.began.elapsed());
         self.completion.outcome = outcome;
+        Poll::Ready(())
     }
 }
 

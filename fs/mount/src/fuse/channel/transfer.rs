@@ -64,23 +64,24 @@ impl SharedMemory for Channel {
 }
 
 impl Channel {
-    /// Gives up on a request when the cluster has not answered anything for the mount's timeout.
-    pub(super) async fn until_deadline(&self, work: impl Future<Output = Outcome>) -> Outcome {
+    /// Awaits `work`. Gives up when the cluster has not answered anything for the mount's timeout.
+    pub(super) async fn until_deadline<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let (mut work, cluster) = (pin!(work), self.channels.ops.fs.cluster());
-        let Some(timeout) = self.channels.timeout else { return work.await };
+        let Some(timeout) = self.channels.timeout else { return Some(work.await) };
         for _ in 0..MAX_TIMEOUTS {
             let answers = cluster.answers();
             match tokio::time::timeout(timeout, &mut work).await {
-                Ok(outcome) => return outcome,
+                Ok(outcome) => return Some(outcome),
                 Err(_) if cluster.answers() == answers => break,
                 Err(_) => {}
             }
         }
-        Outcome::Failed(nix::libc::ETIMEDOUT)
+        None
     }
 
     pub(super) async fn write(&self, request: Request) -> Outcome {
-        self.noted(Opcode::Write, self.until_deadline(self.write_pieces(request)).await).await
+        let outcome = self.until_deadline(self.write_pieces(request)).await;
+        self.noted(Opcode::Write, outcome.unwrap_or(Outcome::Failed(nix::libc::ETIMEDOUT))).await
     }
 
     /// Tells the application's job if a request has failed.
