@@ -1,6 +1,8 @@
 //! The I/O side of delegation: requesting delegations, falling back to the shard, and releasing delegations.
-//! [`sender`] sends the operation log. The policy is in [`forebay_cache::DelegationCache`].
+//! [`acquisition`] acquires existing files, and [`sender`] sends the operation log.
+//! The policy is in [`forebay_cache::DelegationCache`].
 
+mod acquisition;
 pub(crate) mod delegation;
 mod kept_stripes;
 mod round;
@@ -11,11 +13,11 @@ use std::time::Duration;
 
 use forebay_cache::LocalResult;
 use forebay_types::{Cred, InodeId, LeaseMode, Owner, ShardId, limits};
+use forebay_wire::level::Level;
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, MutateOp, Mutation, OwnerUsage, ReadOp};
 
 use self::delegation::{Delegations, FreezeGuard, InFlight};
 use crate::ClientError;
-use crate::file::opens::heard;
 use crate::shard::Shards;
 
 /// How often to try releasing a file at a point when it has no unsent operations, before freezing its mirror.
@@ -46,8 +48,12 @@ impl ServerFallback {
         self.in_flight.answered = answer.is_some();
         if let Some(shard) = self.in_flight.shard().filter(|_| answer.is_some()) {
             self.shards.query_over_quota_owners(shard);
+            self.shards.query_owner_limits();
         }
         let Some(op) = op else { return };
+        if matches!(op, MutateOp::Rename { .. }) {
+            self.shards.leases.delegations.pause_renames();
+        }
         // Pop each directory only after its release, so that `drop` releases the rest if this future is cancelled.
         self.directories = self.shards.leases.delegations.end_fallback(op, answer, &self.directories);
         while let Some(&dir) = self.directories.last() {
@@ -86,13 +92,31 @@ impl Shards {
         self.delegations().read(self.leases.is_valid(shard), held, cred, op)
     }
 
+    /// The shard whose log would take a mutation, if the cluster's level allows that.
+    fn log_shard(&self, op: &MutateOp) -> Option<ShardId> {
+        op.shard().filter(|_| !matches!(op, MutateOp::Link { .. }) || self.cluster.level() >= Level::FIVE)
+    }
+
+    /// Tries a mutation in its shard's mirror, and in that of the file that it links or unlinks.
+    fn try_local(&self, shard: ShardId, cred: &Cred, op: &MutateOp) -> LocalResult {
+        let (delegations, good) = (self.delegations(), self.leases.is_valid(shard));
+        if !matches!(op, MutateOp::Link { .. } | MutateOp::Unlink { .. }) {
+            return delegations.run(good, cred, op);
+        }
+        let across = delegations.look(|it| it.linked_file(op).filter(|ino| ino.shard() != shard && it.has_file(*ino)));
+        match across.filter(|ino| good && self.cluster.level() >= Level::FIVE && self.leases.is_valid(ino.shard())) {
+            Some(ino) => delegations.run_across(ino, cred, op),
+            None => delegations.run(good, cred, op),
+        }
+    }
+
     /// Fast path of [`Self::mutate_local`] for the usual case without a wait. `None` if it may have to wait.
     pub(crate) fn mutate_at_once(&self, cred: &Cred, op: &MutateOp) -> Option<MetaReply> {
-        let first = op.inodes().first().copied()?;
+        let shard = self.log_shard(op)?;
         if self.accesses.are_kept_for(op) {
             return None;
         }
-        match self.delegations().run(self.leases.is_valid(first.shard()), cred, op) {
+        match self.delegations().run(self.leases.is_valid(shard), cred, op) {
             LocalResult::Answer(reply) => Some(reply),
             _ => None,
         }
@@ -100,22 +124,22 @@ impl Shards {
 
     /// Runs a mutation locally if possible.
     pub(crate) async fn mutate_local(&self, cred: &Cred, op: &MutateOp) -> Result<Option<MetaReply>, ClientError> {
-        let Some(first) = op.inodes().first().copied() else { return Ok(None) };
+        let Some(shard) = self.log_shard(op) else { return Ok(None) };
         if self.accesses.are_kept_for(op) {
             Box::pin(self.log_accesses_before(op)).await;
         }
-        let (mut asked, mut adopted) = (false, false);
+        let (mut asked, mut adopted) = (Vec::new(), false);
         loop {
             // Subscribe before checking, so that no notification is missed.
             let mut news = self.delegations().watch();
-            match self.delegations().run(self.leases.is_valid(first.shard()), cred, op) {
+            match self.try_local(shard, cred, op) {
                 LocalResult::Answer(reply) => return Ok(Some(reply)),
                 LocalResult::Sealed => drop(news.changed().await),
-                LocalResult::NeedsNumbers => Box::pin(self.reserve_numbers(first.shard())).await?,
+                LocalResult::NeedsNumbers => Box::pin(self.reserve_numbers(shard)).await?,
                 LocalResult::Full => Box::pin(self.log().shorten()).await?,
-                LocalResult::Nothing | LocalResult::AfterSending => match self.delegations().is_wanted(op) {
-                    Some(dir) if !asked && !self.leases.parts.is_being_split(dir) => {
-                        asked = true;
+                LocalResult::Nothing | LocalResult::AfterSending => match self.wanted_directory(op) {
+                    Some(dir) if !asked.contains(&dir) && !self.leases.parts.is_being_split(dir) => {
+                        asked.push(dir);
                         Box::pin(self.request_delegation(dir, cred)).await;
                     }
                     _ if !adopted => {
@@ -145,59 +169,19 @@ impl Shards {
         }
     }
 
-    /// Acquires files created by other clients, so that an unlink or rename can run locally. Returns whether it got
-    /// any.
-    async fn acquire_for(&self, op: &MutateOp) -> bool {
-        let delegations = self.delegations();
-        let is_idle = |ino: InodeId| !self.opens.is_open(ino) && self.files.find(ino).is_none();
-        let is_close_deferred = |ino: InodeId| {
-            let is_clean = || self.files.find(ino).is_none_or(|file| file.lock().is_clean());
-            self.opens.lock().is_close_deferred(ino) && is_clean()
-        };
-        if let (MutateOp::Unlink { parent, .. }, Some(ino)) = (op, delegations.look(|m| m.victim_elsewhere(op))) {
-            let is_alone = self.leases.attr(ino).is_some_and(|attr| attr.nlink == 1);
-            if !is_alone || !(is_idle(ino) || is_close_deferred(ino)) {
-                return false;
-            }
-            // The shard cannot free a file that it still treats as open.
-            heard(self.flush_deferred_closes_of(std::iter::once(ino))).await;
-            self.leases.lock().invalidate(ino);
-            delegations.note_lone(*parent, ino);
-            return true;
-        }
-        let _one_at_a_time = delegations.acquiring.lock().await;
-        let Some(inodes) = delegations.begin_acquisition(op, |ino| is_idle(ino) || is_close_deferred(ino)) else {
-            return false;
-        };
-        let Some(shard) = inodes.first().map(|ino| ino.shard()) else { return false };
-        // A file that its shard treats as open cannot be removed locally.
-        heard(self.flush_deferred_closes_of(inodes.iter().copied())).await;
-        let call =
-            MetaCall::Read { fs: self.fs, session: self.session.id(), cred: Cred::ROOT, op: ReadOp::Adopt { inodes } };
-        let asked = tokio::time::timeout(DELEGATION_WAIT, self.call(shard, call)).await;
-        let files = match asked {
-            Ok(Ok(MetaAnswer { reply: MetaReply::Adopted(files), .. })) => files,
-            _ => Vec::new(),
-        };
-        // Hold the lease lock, so that a revocation either has already arrived or will find the files in the mirror.
-        let core = self.leases.lock();
-        let now = self.leases.now();
-        delegations.end_acquisition(&files, |ino| core.mode(ino, now), |ino| is_idle(ino) && !is_close_deferred(ino))
-    }
-
     /// Prepares for a mutation on the shard: releases the affected files from the mirror and freezes the affected
     /// directories.
     pub(crate) async fn fallback(&self, op: &MutateOp) -> Result<ServerFallback, ClientError> {
         let delegations = self.delegations();
-        let (seals, in_flight, send_first) = delegations.begin_fallback(op);
+        let (seals, in_flight, conflicting, send_first) = delegations.begin_fallback(op);
         if send_first {
             self.log().send().await?;
         }
+        for &file in &conflicting.files {
+            self.release_file(file).await;
+        }
         if seals.is_empty() {
             return Ok(ServerFallback { shards: self.clone(), in_flight, seals, directories: Vec::new() });
-        }
-        for file in delegations.look(|mirrors| mirrors.conflicting_files(op)) {
-            self.release_file(file).await;
         }
         let directories = delegations.look(|mirrors| mirrors.directories_of(op));
         Ok(ServerFallback { shards: self.clone(), in_flight, seals, directories })
@@ -272,10 +256,7 @@ impl Shards {
         // Hold the lease lock, so that a revocation either has already arrived or will find its inode in the mirror.
         let core = self.leases.lock();
         let now = self.leases.now();
-        let may_adopt = |ino| {
-            let is_idle = !self.opens.is_open(ino) && self.files.find(ino).is_none();
-            is_idle && core.mode(ino, now) == Some(LeaseMode::Exclusive) && !self.opens.lock().is_close_deferred(ino)
-        };
+        let may_adopt = |ino| self.is_idle(ino) && core.mode(ino, now) == Some(LeaseMode::Exclusive);
         let of = ((self.fs, self.session.id()), map.shards.len() as u16);
         delegations.end_subtrees(of, directories, (|dir| core.may_take_over(dir, &answer, now), may_adopt));
     }
@@ -301,6 +282,7 @@ impl Shards {
     /// Drops and invalidates a shard's delegated directories, because other clients may have accessed them.
     pub(crate) fn lose_delegations(&self, shard: ShardId) {
         self.report_unacknowledged(shard, None);
+        self.release_relinked(self.delegations().look(|mirrors| mirrors.relinked_by(shard)));
         let lost = self.delegations().lose(shard);
         self.invalidate_inodes(lost);
         self.reset_registration(shard);
@@ -309,9 +291,31 @@ impl Shards {
     /// Drops and invalidates a shard's delegated directories, and keeps their unsent work for a replay.
     pub(crate) fn end_delegations(&self, shard: ShardId, since_ms: i64) {
         let ended = self.delegations().begin_replay(shard, since_ms);
+        self.release_relinked(self.delegations().look(|mirrors| mirrors.relinked_by(shard)));
         self.invalidate_inodes(ended.clone());
         ended.into_iter().for_each(|ino| self.files.replay_dirty(ino, since_ms));
         self.reset_registration(shard);
+    }
+
+    /// Releases files whose link counts in the mirror include operations that may fail.
+    fn release_relinked(&self, files: Vec<InodeId>) {
+        if files.is_empty() {
+            return;
+        }
+        let frozen = Vec::from_iter(files.iter().filter_map(|ino| self.delegations().seal(*ino)));
+        let this = self.clone();
+        tokio::spawn(async move {
+            // A timeout has taken its time. Any other error says that operations are lost, or that the session has ended.
+            while let Err(ClientError::TimedOut { .. }) = this.log().send_in_background().await {}
+            for ino in &files {
+                if let Err(error) = this.return_lease(*ino).await {
+                    tracing::warn!(%ino, %error, "cannot release a file whose links may have failed");
+                }
+                this.leases.lock().invalidate(*ino);
+            }
+            drop(frozen);
+            this.invalidate_listener(files);
+        });
     }
 
     /// Registers again after a loss. A lost batch may still be in flight, and must not apply once the directories are

@@ -205,6 +205,13 @@ impl Shards {
                 return Ok(true);
             }
             (MetaReply::Logged { failed, .. }, None) if !failed.is_empty() => {
+                // A link fails if its file's lease has ended with another shard's. The rest of the log is still good.
+                let ops = delegations.look(|mirrors| mirrors.refused_links(shard, failed));
+                if !ops.is_empty() {
+                    self.end_delegations(shard, self.leases.unprotected_since_ms(shard));
+                    delegations.end_replayed(shard, batch, self.report_operations(ops, None));
+                    return Ok(true);
+                }
                 let refused = ClientError::LogRefused { shard, failed: failed.len(), reason: failed[0].1.clone() };
                 self.report_unacknowledged(shard, Some(refused));
             }

@@ -4,17 +4,18 @@
 //! that the client has created since, including directories, and other clients' files that it has acquired (*adopted*)
 //! under exclusive leases. Some files, including all adopted ones, are *thin*: the copy has their inode but no extents
 //! or extended attributes. Everything created below a delegated directory stays on its shard, except that directories
-//! created in the root are spread over all shards.
+//! created in the root are spread over all shards. The copy can also hold [`loose`] files, whose entries may be anywhere.
 //!
 //! Operations that need only these rows run locally, through the shard's own code. The shard later replays the
 //! [`LoggedOp`] with the same time and inode number, and gets the same result. All other operations must be sent to the
 //! shard.
 //!
 //! Invariants: between the client's RPCs, the copy equals the shard's state after replaying the operation log. Every
-//! inode in the copy has one link or is a directory. The caller maintains this. Before the shard changes an inode in
+//! other file has one link, in a delegated directory. The caller maintains this. Before the shard changes an inode in
 //! the copy, the caller sends the whole log. Afterwards it updates the copy ([`DelegatedTree::name_made`],
 //! [`DelegatedTree::name_removed`]) or drops the inode ([`DelegatedTree::forget_file`], [`DelegatedTree::remove_directory`]).
 
+mod loose;
 mod rows;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -68,6 +69,9 @@ pub struct DelegatedTree {
     directories: BTreeSet<InodeId>,
     /// Files whose inode is in the copy without extents or extended attributes.
     thin: BTreeSet<InodeId>,
+    /// The thin files whose extended attributes are in the copy after all.
+    with_xattrs: BTreeSet<InodeId>,
+    loose: BTreeSet<InodeId>,
     /// A file of another shard that may be unlinked locally, because it has only one link.
     lone: Option<InodeId>,
     /// Owners known to have too little quota budget for local operations.
@@ -94,6 +98,8 @@ impl DelegatedTree {
             opens: OpenTable::new(),
             directories: BTreeSet::new(),
             thin: BTreeSet::new(),
+            with_xattrs: BTreeSet::new(),
+            loose: BTreeSet::new(),
             lone: None,
             over: BTreeSet::new(),
             era: 0,
@@ -255,7 +261,7 @@ impl DelegatedTree {
 
     /// Drops a file's extents and extended attributes, keeping its inode. The whole operation log must have been sent.
     pub fn thin_out(&mut self, ino: InodeId) {
-        if self.is_file(ino) && self.thin.insert(ino) {
+        if self.is_file(ino) && (self.thin.insert(ino) || self.with_xattrs.remove(&ino)) {
             self.remove_content(ino);
         }
     }
@@ -321,8 +327,14 @@ impl DelegatedTree {
     pub fn forget_file(&mut self, ino: InodeId) {
         self.remove_content(ino);
         self.rows.remove_inode(ino);
-        self.thin.remove(&ino);
+        self.unlist(ino);
         self.opens.close(self.fs, self.session, ino, u64::MAX);
+    }
+
+    fn unlist(&mut self, ino: InodeId) {
+        for files in [&mut self.thin, &mut self.with_xattrs, &mut self.loose] {
+            files.remove(&ino);
+        }
     }
 
     /// Applies an entry that the shard added to a delegated directory. `dir` holds the directory's new attributes.
@@ -372,6 +384,7 @@ impl DelegatedTree {
             }
             ReadOp::Close { ino, .. } => self.opens.holds(self.fs, self.session, *ino),
             ReadOp::GetAttr { ino } | ReadOp::QuotaDir { ino } | ReadOp::Open { ino, .. } => self.knows(*ino),
+            ReadOp::GetXattr { ino, .. } | ReadOp::ListXattr { ino } if self.with_xattrs.contains(ino) => true,
             // For a delegated directory or a thin file, the copy has the ACLs, which are in the inode, but no other
             // extended attributes.
             ReadOp::GetXattr { ino, name } if self.has_directory(*ino) || self.thin.contains(ino) => {
@@ -392,6 +405,7 @@ impl DelegatedTree {
             | ReadOp::GrantQuota { .. }
             | ReadOp::Owners { .. }
             | ReadOp::Adopt { .. }
+            | ReadOp::Acquire { .. }
             | ReadOp::ListSubtrees { .. }
             | ReadOp::DelegateSubtrees { .. }
             | ReadOp::GetAttrs { .. }
@@ -429,26 +443,27 @@ impl DelegatedTree {
     /// Runs a mutation locally if the copy has all it needs. `now` is the client's estimate of the shard's time.
     /// `number` is an unused inode number from the session's reserved range, for an inode that the mutation creates.
     pub fn run(&mut self, now: Timestamp, number: Option<InodeId>, cred: &Cred, op: &MutateOp) -> LocalRun {
-        match self.try_run(now, number, cred, op) {
-            Ok(run) => run,
-            Err(error) => LocalRun::Done(MetaReply::Error(MetaError::Storage { reason: error.to_string() }), None),
-        }
+        self.is_whole(op).and_then(|dir| self.try_run(dir, now, number, cred, op)).unwrap_or_else(broken)
     }
 
     fn try_run(
         &mut self,
+        dir: Option<InodeId>,
         now: Timestamp,
         number: Option<InodeId>,
         cred: &Cred,
         op: &MutateOp,
     ) -> Result<LocalRun, ShardError> {
-        let Some(dir) = self.is_whole(op)? else { return Ok(LocalRun::Elsewhere) };
+        let Some(dir) = dir else { return Ok(LocalRun::Elsewhere) };
         if number.is_none() && matches!(op, MutateOp::Mkdir { .. }) {
             return Ok(LocalRun::NeedsNumber);
         }
         let victim = self.victim(op)?;
+        self.lone.take_if(|ino| victim == Some(*ino));
+        let linked = if let MutateOp::Link { ino, .. } = op { Some(*ino) } else { None };
         // Timestamps never go backwards.
-        let now = self.attr(dir).map_or(now, |attr| now.max(attr.ctime));
+        let changed = [dir].into_iter().chain(linked).chain(victim);
+        let now = changed.filter_map(|ino| self.rows.record(ino)).fold(now, |now, inode| now.max(inode.attr.ctime));
         let mut tx = self.rows.view(self.shard_count, now);
         tx.given = number;
         tx.closed = victim.into_iter().collect();
@@ -475,7 +490,7 @@ impl DelegatedTree {
             Err(Fault::Broken(error)) => return Err(error),
         };
         let made = match &reply {
-            MetaReply::Entry { ino, created: true, .. } => Some(*ino),
+            MetaReply::Entry { ino, created: true, .. } if linked.is_none() => Some(*ino),
             _ => None,
         };
         if made.is_some() && number.is_none() {
@@ -492,7 +507,8 @@ impl DelegatedTree {
         match (&mutation.op, made, victim) {
             (MutateOp::Mkdir { .. }, Some(ino), _) => drop(self.directories.insert(ino)),
             (MutateOp::Rmdir { .. }, _, Some(ino)) => drop(self.directories.remove(&ino)),
-            (_, _, Some(ino)) if !self.knows(ino) => drop(self.thin.remove(&ino)),
+            (MutateOp::Link { ino, .. }, ..) if self.knows(*ino) => drop(self.loose.insert(*ino)),
+            (_, _, Some(ino)) if !self.knows(ino) => self.unlist(ino),
             _ => {}
         }
         let mut logged = LoggedOp { now, ino: made, cred: mutation.cred, op: mutation.op };
@@ -519,6 +535,9 @@ impl DelegatedTree {
                 let known = |dentry: Dentry| self.knows(dentry.ino) && !self.opens.is_open(self.fs, dentry.ino);
                 let may = self.has_directory(*parent) && self.dentry(*parent, name)?.is_none_or(known);
                 may.then_some(*parent)
+            }
+            MutateOp::Link { ino, parent, .. } => {
+                (self.has_directory(*parent) && self.is_file(*ino)).then_some(*parent)
             }
             MutateOp::Unlink { parent, name } => {
                 let is_lone = |dentry: Dentry| self.lone == Some(dentry.ino);
@@ -549,9 +568,12 @@ impl DelegatedTree {
                     range.len <= limits::LOGGED_RESERVE_BYTES && *free_bytes >= limits::LOGGED_RESERVE_FREE_BYTES;
                 (fits && self.has_full_file(*ino)).then_some(*ino)
             }
-            // Of a directory's extended attributes, the copy has only the ACLs.
+            // The ACLs are in the inode.
             MutateOp::SetXattr { ino, name, .. } | MutateOp::RemoveXattr { ino, name } => {
-                (self.has_full_file(*ino) || self.has_directory(*ino) && acl::is_list(name)).then_some(*ino)
+                let here = self.has_full_file(*ino)
+                    || self.knows(*ino) && acl::is_list(name)
+                    || self.with_xattrs.contains(ino) && loose::is_plain_xattr(name);
+                here.then_some(*ino)
             }
             // A thin file lacks the extents that truncation removes and the capability that an owner change drops.
             MutateOp::SetAttr { ino, set } if self.thin.contains(ino) => {
@@ -582,4 +604,8 @@ impl DelegatedTree {
         let bytes = self.rows.get(&self.keys.dentry(self.fs, dir, name))?;
         bytes.map(|bytes| decode("dentry", &bytes)).transpose()
     }
+}
+
+fn broken(error: ShardError) -> LocalRun {
+    LocalRun::Done(MetaReply::Error(MetaError::Storage { reason: error.to_string() }), None)
 }

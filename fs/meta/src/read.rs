@@ -1,5 +1,6 @@
 //! Read requests. They are served from applied state, check permissions, and change only the table of open inodes.
 
+mod acquisition;
 mod subtrees;
 
 use bytes::Bytes;
@@ -134,6 +135,7 @@ impl Reader<'_> {
             ReadOp::Register { .. } => Ok(MetaReply::Done),
             ReadOp::OpenNext { dir, after, limit, .. } => self.next_files((*dir, after), *limit, opens),
             ReadOp::Adopt { inodes } => self.acquirable(inodes).map(MetaReply::Adopted),
+            ReadOp::Acquire { inodes } => self.acquire(inodes),
             ReadOp::ListSubtrees { dirs } => self.list_subtrees(dirs),
             ReadOp::DelegateSubtrees { dirs } => self.delegate_subtrees(dirs, opens),
             // The attributes are returned in the lease grants.
@@ -194,8 +196,8 @@ impl Reader<'_> {
         Ok(Delegated { now: Timestamp::default(), inode, era: 0, since, names, over })
     }
 
-    /// Returns the records of those files that have exactly one link, since a client's copy assumes it knows a file's
-    /// only name. Leaves out files with reserved ranges, so that only their shard changes the reservation.
+    /// Returns the records of those files that have exactly one link, which is then the entry in the delegated
+    /// directory. Leaves out files with reserved ranges, so that only their shard changes the reservation.
     fn acquirable(&self, inodes: &[InodeId]) -> Result<Vec<(InodeId, Bytes)>, Fault> {
         let (mut found, inodes) = (Vec::new(), &inodes[..inodes.len().min(limits::INODES_PER_ADOPTION)]);
         self.tx.prefetch_inodes(self.fs, inodes)?;

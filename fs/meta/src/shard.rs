@@ -6,7 +6,8 @@ use forebay_env::{Batch, Durability, Key, Kv, Prefixed, Visitor};
 use forebay_types::{Attr, FileKind, FsId, InodeId, LogPosition, OpId, SessionId, ShardId, StripeId, Timestamp};
 use forebay_wire::meta::rewrite::RewriteOp;
 use forebay_wire::meta::{
-    FileExchange, LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Pause, PeerAction, PeerStep, QuotaState, TxnId,
+    FileExchange, LinkCount, LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Pause, PeerAction, PeerStep,
+    QuotaState, TxnId,
 };
 
 use crate::data::placement::Placement;
@@ -154,6 +155,10 @@ impl<K: Kv> Shard<K> {
                 }
                 PeerAction::DropLinks { inodes } => {
                     entry.closed.extend(inodes.iter().filter(|ino| !opens.is_open(*fs, **ino)));
+                }
+                PeerAction::Relink { changes } => {
+                    let lowered = changes.iter().filter(|change| change.count == LinkCount::Lowered);
+                    entry.closed.extend(lowered.map(|change| change.ino).filter(|ino| !opens.is_open(*fs, *ino)));
                 }
                 PeerAction::PlaceName(new) => {
                     entry.closed.extend(self.closed(*fs, (new.parent, &new.name), opens, now)?);
@@ -303,6 +308,8 @@ impl<K: Kv> Shard<K> {
             changed.retain(|(_, ino)| !quiet.contains(ino));
         }
         let by_anyone = match &entry.input {
+            // Its originator has made these changes in its own copy, and releases no lease before it has the reply.
+            Input::Peer(PeerStep { action: PeerAction::Relink { .. }, .. }) => Vec::new(),
             Input::Peer(_) => tx.files_of(&changed)?,
             _ => Vec::new(),
         };

@@ -24,7 +24,7 @@ pub fn written(op: &MutateOp) -> Vec<InodeId> {
         // A new link does not change the file's data.
         MutateOp::Link { parent, .. } => vec![*parent],
         MutateOp::Logged { ops } => {
-            let mut all: Vec<InodeId> = ops.iter().flat_map(|logged| written(&logged.op)).collect();
+            let mut all: Vec<InodeId> = ops.iter().flat_map(|logged| logged.op.inodes()).collect();
             let made = made_by_client(op);
             all.retain(|ino| !made.contains(ino));
             all.sort_unstable();
@@ -47,6 +47,25 @@ pub fn moved(op: &MutateOp) -> Vec<(InodeId, &[u8])> {
     }
 }
 
+/// The names by which a mutation may move or remove files.
+pub fn unlinked(op: &MutateOp) -> Vec<(InodeId, &[u8])> {
+    match op {
+        MutateOp::Unlink { parent, name } | MutateOp::ReplaceUnchanged { parent, name, .. } => vec![(*parent, name)],
+        MutateOp::Rename { .. } => moved(op),
+        _ => Vec::new(),
+    }
+}
+
+/// The files that may lose a link in a transaction step, without the one that a rename replaces.
+pub fn unlinked_by_step(action: &PeerAction) -> Vec<InodeId> {
+    match action {
+        PeerAction::DropLink { ino, .. } => vec![*ino],
+        PeerAction::DropLinks { inodes } => inodes.clone(),
+        PeerAction::Relink { changes } => changes.iter().map(|change| change.ino).collect(),
+        _ => Vec::new(),
+    }
+}
+
 /// The inodes that a client's operation log creates.
 pub fn made_by_client(op: &MutateOp) -> BTreeSet<InodeId> {
     match op {
@@ -62,6 +81,7 @@ pub fn changes_per_directory(op: &MutateOp) -> BTreeMap<InodeId, u32> {
     for logged in ops {
         if let MutateOp::Create { parent, .. }
         | MutateOp::Mkdir { parent, .. }
+        | MutateOp::Link { parent, .. }
         | MutateOp::Unlink { parent, .. }
         | MutateOp::Rmdir { parent, .. }
         | MutateOp::Rename { new_parent: parent, .. } = &logged.op
@@ -90,6 +110,7 @@ pub fn directory_of(action: &PeerAction) -> Option<InodeId> {
         | PeerAction::AddLink { .. }
         | PeerAction::DropLink { .. }
         | PeerAction::DropLinks { .. }
+        | PeerAction::Relink { .. }
         | PeerAction::DropUnchanged { .. }
         | PeerAction::Check(_)
         | PeerAction::MoveDone { .. }

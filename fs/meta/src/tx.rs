@@ -18,6 +18,7 @@ use crate::namespace::split::SPLIT_WINDOW;
 use crate::record::{Counters, Inode, Record, StripeRecord, decode, encode};
 use crate::snapshot::Snapshots;
 use crate::store::Store;
+use crate::txn::relink::ChangedEntry;
 
 /// From this many rows on, one scan from the first to the last may be cheaper than a lookup for each.
 pub(crate) const MANY: usize = 16;
@@ -99,8 +100,10 @@ pub(crate) struct Tx<'a> {
     pub is_level_five: bool,
     /// Whether these rows are a client's copy, which has no stripes, usage or transactions.
     pub is_copy: bool,
-    /// Files of other shards that lost a name here and whose shards have not been notified yet.
-    pub let_go: Vec<InodeId>,
+    /// The entries of other shards' files that a client's operation log has added and removed here.
+    pub relinked: Vec<ChangedEntry>,
+    /// The position of the current operation in that log's batch.
+    pub place: u32,
     /// The originator: the session whose operation this entry is or belongs to.
     pub author: Option<SessionId>,
     /// The mutation that this entry applies, or whose transaction it advances.
@@ -132,6 +135,7 @@ pub(crate) struct Savepoint {
     undo: usize,
     touched: BTreeSet<StripeId>,
     effects: usize,
+    relinked: usize,
 }
 
 impl<'a> Tx<'a> {
@@ -153,7 +157,8 @@ impl<'a> Tx<'a> {
             logged: false,
             is_level_five: false,
             is_copy: false,
-            let_go: Vec::new(),
+            relinked: Vec::new(),
+            place: 0,
             author: None,
             operation: None,
             remote_dirs: Vec::new(),
@@ -238,7 +243,12 @@ impl<'a> Tx<'a> {
     }
 
     pub fn savepoint(&self) -> Savepoint {
-        Savepoint { undo: self.undo.len(), touched: self.touched.clone(), effects: self.effects.len() }
+        Savepoint {
+            undo: self.undo.len(),
+            touched: self.touched.clone(),
+            effects: self.effects.len(),
+            relinked: self.relinked.len(),
+        }
     }
 
     pub fn rollback(&mut self, to: Savepoint) {
@@ -251,6 +261,7 @@ impl<'a> Tx<'a> {
         }
         self.touched = to.touched;
         self.effects.truncate(to.effects);
+        self.relinked.truncate(to.relinked);
     }
 
     pub fn put_raw(&mut self, key: Key, value: Vec<u8>) {

@@ -28,11 +28,13 @@ pub use mutate::{
     FileBytes, FileExchange, LoggedOp, MutateOp, NewContent, NewFile, NewNode, RenameHow, SetAttr, SetTime,
     SharedBytes, TreeEntry, XattrWhen,
 };
-pub use peer::{DirMove, Loan, Look, NewName, PeerAction, PeerStep, TxnId};
+pub use peer::{DirMove, LinkChange, LinkCount, Loan, Look, NewName, PeerAction, PeerStep, TxnId};
 pub use quota::{Allowance, Budget, OwnerUsage, QuotaChange, QuotaState};
 pub use read::{CachedEntries, LeaseReclaim, LocksHeld, OpenInode, ReadOp, SUBTREE_ENTRIES};
 pub use replay::{Named, Overlap, Replay, ReplayedOp};
-pub use reply::{Delegated, DelegatedDirectory, DirEntry, LiveStripe, MetaError, MetaReply, OpenedFile, SortedEntry};
+pub use reply::{
+    AcquiredFile, Delegated, DelegatedDirectory, DirEntry, LiveStripe, MetaError, MetaReply, OpenedFile, SortedEntry,
+};
 pub use snapshot::{HeldSpace, Pause, SnapshotInode, SnapshotOp, SnapshotRead, SnapshotReply};
 pub use split::{Layout, MovedName, PartFacts};
 

@@ -8,15 +8,18 @@
 //! Call [`DelegationCache::begin_acquisition`], send [`ReadOp::Adopt`](forebay_wire::meta::ReadOp::Adopt), then call
 //! [`DelegationCache::end_acquisition`] even if the RPC failed. Only one acquisition may run at a time.
 //! [`DelegationCache::begin_subtrees`] and [`DelegationCache::end_subtrees`] do the same for many directories at once.
+//!
+//! [`DelegationCache::begin_files`] and [`DelegationCache::end_files`] acquire a file by its number, wherever its entries are.
+//! The files with the numbers around it come along, because tools walk a tree in about the order of its creation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use forebay_meta::ShardError;
-use forebay_types::{FsId, InodeId, LeaseMode, SessionId, limits};
-use forebay_wire::meta::{DelegatedDirectory, MutateOp};
+use forebay_types::{FsId, InodeId, LeaseMode, SessionId, ShardId, Timestamp, limits};
+use forebay_wire::meta::{AcquiredFile, DelegatedDirectory, MutateOp};
 
-use super::{AGAIN_WITHIN_NS, DelegationCache, Nanos};
+use super::{AGAIN_WITHIN_NS, DelegationCache, Nanos, REFUSED_FOR_NS};
 
 /// Size of the first batch in a directory, unless a whole tree is being removed.
 const FIRST: usize = 8;
@@ -24,26 +27,55 @@ const FIRST: usize = 8;
 const GROWTH: usize = 8;
 /// Maximum number of directories whose batch size is remembered.
 const MAX_DIRECTORIES: usize = 1024;
+/// A batch by numbers grows if it is at most this far from the shard's last one, in numbers and in time.
+const NEAR: u64 = 4096;
+const NEAR_NS: Nanos = 10_000_000_000;
+/// After this many refused files in a row, the requests to their shard pause.
+const REFUSALS: u32 = 3;
+/// Stands for the files that a mutation in flight may find by name. No inode has this number.
+pub(super) const ANY_FILE: InodeId = InodeId(0);
+
+/// A shard's last batch by numbers.
+#[derive(Clone, Copy, Default, Debug)]
+struct Window {
+    around: u64,
+    size: usize,
+    at: Nanos,
+    refusals: u32,
+}
 
 /// The acquisition in flight and the batch size for each directory.
 #[derive(Default, Debug)]
 pub(super) struct Acquisitions {
     /// The acquisition in flight.
-    pub in_flight: Option<InFlight>,
+    in_flight: Option<InFlight>,
     /// The directory and start time of the last acquisition.
     last: Option<(InodeId, Nanos)>,
     /// The next batch size for each directory.
     next: BTreeMap<InodeId, usize>,
+    windows: BTreeMap<ShardId, Window>,
+    /// When the attributes of a file outside the mirrors were last changed.
+    attributes_changed: Option<Nanos>,
+}
+
+impl Acquisitions {
+    /// Records a change that the reply to the acquisition in flight may lack.
+    pub fn touch(&mut self, ino: InodeId) {
+        if let Some(acquisition) = &mut self.in_flight {
+            acquisition.touched.insert(ino);
+        }
+    }
 }
 
 /// An acquisition in flight.
 #[derive(Debug)]
-pub(super) struct InFlight {
+struct InFlight {
+    /// The directory, or the file that is acquired by its number.
     dir: InodeId,
     /// The name of the first file, unless whole subtrees are acquired.
     first: Bytes,
     /// Inodes named by mutations that were sent to shards since it began.
-    pub touched: BTreeSet<InodeId>,
+    touched: BTreeSet<InodeId>,
 }
 
 impl DelegationCache {
@@ -126,15 +158,71 @@ impl DelegationCache {
         Ok(())
     }
 
-    /// The file that `op` unlinks from a delegated directory, if it is on another shard. Its record cannot be in the
-    /// mirror. But if it has one link and is not open on this client, the entry can still be removed locally: see
-    /// [`Self::note_lone`].
-    pub fn victim_elsewhere(&self, op: &MutateOp) -> Option<InodeId> {
-        let MutateOp::Unlink { parent, name } = op else { return None };
-        self.find(*parent, name).filter(|ino| ino.shard() != parent.shard())
+    /// Records a change of a file's attributes that cannot run locally. Returns whether it follows another one closely,
+    /// so that more are likely.
+    pub fn changes_many(&mut self, now: Nanos) -> bool {
+        self.acquisitions.attributes_changed.replace(now).is_some_and(|at| now < at + AGAIN_WITHIN_NS)
     }
 
-    /// Allows the next removal in `dir` to unlink this file, which [is on another shard](Self::victim_elsewhere).
+    /// Returns the numbers to acquire, starting with `wanted`. Chooses only those that `may` accepts, and none if the mirror
+    /// already exceeds `limit_bytes`.
+    pub fn begin_files(
+        &mut self,
+        wanted: InodeId,
+        limit_bytes: usize,
+        now: Nanos,
+        may: impl Fn(InodeId) -> bool,
+    ) -> Option<Vec<InodeId>> {
+        let (id, around) = (wanted.shard(), wanted.counter());
+        let (shard, last) = (self.shards.get(&id), self.acquisitions.windows.get(&id).copied().unwrap_or_default());
+        let is_free = |ino: InodeId| {
+            let is_here = shard.is_some_and(|it| it.mirror.knows(ino) || it.numbers.contains(&ino.counter()));
+            ino != ANY_FILE && !is_here && !self.is_gone(ino) && self.is_quiet(ino, now) && may(ino)
+        };
+        let pauses = last.refusals >= REFUSALS && now < last.at + REFUSED_FOR_NS
+            || self.refused.get(&wanted).is_some_and(|until| now < *until)
+            || shard.is_some_and(|shard| shard.mirror.bytes() > limit_bytes);
+        if pauses || !self.is_quiet(ANY_FILE, now) || !is_free(wanted) {
+            return None;
+        }
+        let grows = last.refusals == 0 && now < last.at + NEAR_NS && around.abs_diff(last.around) < NEAR;
+        let size = if grows { last.size * GROWTH } else { 0 }.clamp(FIRST, limits::INODES_PER_ADOPTION);
+        let first = around - around % size as u64;
+        let others = (first..first + size as u64).map(|counter| InodeId::new(id, counter));
+        let inodes = [wanted].into_iter().chain(others.filter(|ino| *ino != wanted && is_free(*ino))).collect();
+        self.acquisitions.windows.insert(id, Window { around, size, at: now, ..last });
+        self.acquisitions.in_flight = Some(InFlight { dir: wanted, first: Bytes::new(), touched: BTreeSet::new() });
+        Some(inodes)
+    }
+
+    /// Installs the files from the shard's reply, which had this `time`, that `may` accepts. Returns whether the wanted one
+    /// is among them.
+    pub fn end_files(
+        &mut self,
+        (of, shards): ((FsId, SessionId), u16),
+        (time, files): (Timestamp, &[AcquiredFile]),
+        may: impl Fn(InodeId) -> bool,
+        now: Nanos,
+    ) -> Result<bool, ShardError> {
+        let Some(InFlight { dir: wanted, touched, .. }) = self.acquisitions.in_flight.take() else { return Ok(false) };
+        let id = wanted.shard();
+        if !files.is_empty() && !touched.contains(&ANY_FILE) && !self.replays(id) {
+            let shard = self.state_of(of, id, shards);
+            shard.clock = (time, now);
+            for file in files.iter().filter(|file| !touched.contains(&file.ino) && may(file.ino)) {
+                shard.mirror.acquire(file)?;
+            }
+        }
+        let (has, window) = (self.has_file(wanted), self.acquisitions.windows.entry(id).or_default());
+        window.refusals = if has { 0 } else { window.refusals.saturating_add(1) };
+        if files.first().is_none_or(|file| file.ino != wanted) {
+            self.refused(wanted, now);
+        }
+        Ok(has)
+    }
+
+    /// Allows the next removal in `dir` to unlink this file of another shard, which must have one link and not be open on
+    /// this client.
     pub fn note_lone(&mut self, dir: InodeId, ino: InodeId) {
         if let Some(shard) = self.shards.get_mut(&dir.shard()) {
             shard.mirror.note_lone(ino);

@@ -2,10 +2,14 @@
 //!
 //! See [`DelegationCache`] for the protocol.
 
+use std::collections::BTreeMap;
+
 use forebay_meta::ShardError;
+use forebay_meta::touch::unlinked;
 use forebay_types::{Attr, InodeId};
 use forebay_wire::meta::{MetaAnswer, MetaError, MetaReply, MutateOp};
 
+use super::acquisition::ANY_FILE;
 use super::{DOUBTFUL_FOR_NS, DelegationCache, FreezeGuard, Nanos};
 
 /// The mirrors that a fallback freezes, and whether it must wait for the log.
@@ -15,23 +19,35 @@ pub struct ServerFallback {
     pub seals: Vec<FreezeGuard>,
     /// The log has to be sent first.
     pub send_first: bool,
+    /// The [conflicting files](DelegationCache::conflicting_files), and the seals to break once they are released.
+    pub files: (Vec<InodeId>, Vec<FreezeGuard>),
+    /// The inodes for [`DelegationCache::over`].
+    pub inodes: Vec<InodeId>,
 }
 
 impl DelegationCache {
     /// Starts a fallback, and freezes each mirror that contains an inode named by `op`.
     pub fn begin_fallback(&mut self, op: &MutateOp) -> ServerFallback {
         let seals: Vec<FreezeGuard> = op.inodes().into_iter().filter_map(|ino| self.seal(ino)).collect();
+        let files = self.conflicting_files(op);
+        let of_each_shard = BTreeMap::from_iter(files.iter().map(|ino| (ino.shard(), *ino)));
+        let file_seals = of_each_shard.into_values().filter_map(|ino| self.seal(ino)).collect();
         // Namespace changes stay ordered across all directories.
         let is_behind = |ino: &InodeId| self.is_gone(*ino) || self.replays(ino.shard());
         let send_first = !seals.is_empty() || changes_entries(op) || op.inodes().iter().any(is_behind);
         self.spread.count(op);
-        for ino in op.inodes() {
-            *self.in_flight.entry(ino).or_default() += 1;
-            if let Some(acquisition) = &mut self.acquisitions.in_flight {
-                acquisition.touched.insert(ino);
-            }
+        let inodes = Vec::from_iter(op.inodes().into_iter().chain(self.unlinked_files(op)));
+        for ino in &inodes {
+            *self.in_flight.entry(*ino).or_default() += 1;
+            self.acquisitions.touch(*ino);
         }
-        ServerFallback { seals, send_first }
+        ServerFallback { seals, send_first, files: (files, file_seals), inodes }
+    }
+
+    /// The files whose entries `op` removes or moves. In a directory that is not delegated, that can be [`ANY_FILE`].
+    fn unlinked_files(&self, op: &MutateOp) -> Vec<InodeId> {
+        let find = |(dir, name)| if self.has_directory(dir) { self.find(dir, name) } else { Some(ANY_FILE) };
+        unlinked(op).into_iter().filter_map(find).collect()
     }
 
     /// Ends a mutation that names `inodes`. `certain` says whether the shard replied.
@@ -54,14 +70,12 @@ impl DelegationCache {
     /// replaces.
     pub fn conflicting_files(&self, op: &MutateOp) -> Vec<InodeId> {
         let mut files = op.inodes();
-        match op {
-            MutateOp::Unlink { parent, name } => files.extend(self.find(*parent, name)),
-            MutateOp::ReplaceUnchanged { old, new, .. } => files.extend(new.iter().chain([old])),
-            MutateOp::Rename { parent, name, new_parent, new_name, .. } => {
-                files.extend(self.find(*parent, name));
-                files.extend(self.find(*new_parent, new_name));
-            }
-            _ => {}
+        files.extend(self.unlinked_files(op));
+        if files.contains(&ANY_FILE) {
+            files.extend(self.shards.values().flat_map(|shard| shard.mirror.loose_files()));
+        }
+        if let MutateOp::ReplaceUnchanged { old, new, .. } = op {
+            files.extend(new.iter().chain([old]));
         }
         files.retain(|ino| self.has_file(*ino));
         files
@@ -110,7 +124,7 @@ impl DelegationCache {
             return Ok(false);
         }
         match (op, reply) {
-            (MutateOp::Mkdir { name, .. }, MetaReply::Entry { ino, kind, .. })
+            (MutateOp::Mkdir { name, .. } | MutateOp::Link { name, .. }, MetaReply::Entry { ino, kind, .. })
             | (MutateOp::Create { name, .. }, MetaReply::Entry { ino, kind, created: true, .. }) => {
                 shard.mirror.name_made(dir, name, *ino, *kind)?;
             }

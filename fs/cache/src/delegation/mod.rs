@@ -1,7 +1,8 @@
 //! The delegation cache: operations in delegated directories run locally and are sent to their shards later, in order.
 //!
 //! A [`DelegatedTree`] per shard holds the client's copy of the delegated directories. Unsent operations are in the operation
-//! log ([`op_log`]), and [`acquisition`] acquires files that other clients created. The log is always sent before an
+//! log ([`op_log`]), and [`acquisition`] acquires files that other clients created. [`links`] orders a file's
+//! operations across shards. The log is always sent before an
 //! inode in the copy is read or changed on its shard. A mirror is frozen (*sealed*) while the shard changes something
 //! in it, and while part of it is released. Mutations then wait. Reads go on, because the change in flight has not
 //! completed.
@@ -32,6 +33,7 @@ mod acquisition;
 mod eviction;
 mod fallback;
 mod inheritance;
+mod links;
 mod op_log;
 mod quota;
 mod replay;
@@ -45,7 +47,7 @@ use std::time::Duration;
 use forebay_meta::{DelegatedTree, LocalRun, ShardError};
 use forebay_types::{Attr, Cred, FsId, InodeId, SessionId, ShardId, Timestamp};
 use forebay_wire::meta::{Delegated, LoggedOp, MetaReply, MutateOp, Named, ReadOp};
-use rustc_hash::FxHashSet;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 pub use fallback::ServerFallback;
 pub use op_log::{Batch, BatchOutcome};
@@ -79,7 +81,7 @@ pub enum LocalResult {
     Sealed,
     /// Reserve more inode numbers first.
     NeedsNumbers,
-    /// The log is full. Send it first.
+    /// The log is full, or has an operation that its shard must apply before this one. Send it first.
     Full,
 }
 
@@ -160,6 +162,8 @@ pub struct DelegationCache {
     changed: BTreeMap<InodeId, Nanos>,
     /// When a delegation was last requested.
     asked: Option<Nanos>,
+    /// Until when renames request no delegation.
+    renames_pause_until: Nanos,
     /// Directories that are about to be released.
     leaving: BTreeSet<InodeId>,
     time_slices: time_slices::TimeSlices,
@@ -169,8 +173,9 @@ pub struct DelegationCache {
     in_flight: BTreeMap<InodeId, u32>,
     /// For inodes named by an unanswered mutation: until when it may still arrive at the shard.
     doubtful: BTreeMap<InodeId, Nanos>,
-    /// Inodes removed locally, with the log position of the removal. The shard is out of date until that is sent.
+    /// Inodes removed locally or linked from another shard, with the log position. The shard is out of date until that is sent.
     gone: BTreeMap<InodeId, u64>,
+    unsent: FxHashMap<InodeId, links::Unsent>,
     /// Revoked inodes that stay in the mirror until the log is sent.
     releasing: BTreeSet<InodeId>,
     /// Locally created inodes whose exclusive lease did not come with the batch's reply, until it is revoked. The shard
@@ -181,6 +186,13 @@ pub struct DelegationCache {
     totals: Option<eviction::Totals>,
     last_batch: u64,
     last_mirror: u64,
+}
+
+impl crate::Table for DelegationCache {
+    /// Whether no inode is in a mirror or was removed from one.
+    fn is_empty(&self) -> bool {
+        self.shards.is_empty() && self.gone.is_empty()
+    }
 }
 
 impl DelegationCache {
@@ -233,30 +245,53 @@ impl DelegationCache {
             Some(reply) => LocalResult::Answer(reply),
             // No local operation has changed this file's data.
             None if matches!(op, ReadOp::Extents { .. }) && !shard.mirror.has_full_file(ino) => LocalResult::Nothing,
-            None if shard.is_pending() => LocalResult::AfterSending,
+            None if shard.is_pending() || is_behind => LocalResult::AfterSending,
             None => LocalResult::Nothing,
         }
     }
 
     /// Tries to run a mutation locally and log it. A mutation that cannot run locally goes to its shard.
     pub fn run(&mut self, good: bool, cred: &Cred, op: &MutateOp, now: Nanos) -> LocalResult {
+        self.run_with(good, None, cred, op, now)
+    }
+
+    /// [`Self::run`]. `across` is given for a link or an unlink that changes a file in another shard's mirror.
+    fn run_with(&mut self, good: bool, across: Option<InodeId>, cred: &Cred, op: &MutateOp, now: Nanos) -> LocalResult {
         let (names, awaited, held_back) = (op.inodes(), self.is_awaited(now), self.holds_back(op));
-        let Some(first) = names.first() else { return LocalResult::Nothing };
-        let Some(shard) = self.shards.get_mut(&first.shard()) else { return LocalResult::Nothing };
+        let first = if let MutateOp::Link { parent, .. } = op { Some(parent) } else { names.first() };
+        let Some(id) = first.map(|ino| ino.shard()) else { return LocalResult::Nothing };
+        let Some(shard) = self.shards.get(&id) else { return LocalResult::Nothing };
         if !good || self.spread.applies(op) || !names.iter().any(|ino| shard.mirror.knows(*ino)) {
+            return LocalResult::Nothing;
+        }
+        // It cannot run locally, and a revocation may be waiting for it.
+        if matches!(op, MutateOp::Commit { ino, .. } if shard.mirror.is_loose(*ino) && !shard.mirror.has_full_file(*ino))
+        {
             return LocalResult::Nothing;
         }
         if shard.seals > 0 {
             return LocalResult::Sealed;
         }
-        if held_back || shard.log.len() >= shard.length(awaited).full_ops {
-            return LocalResult::Full;
-        }
-        let number = (!shard.numbers.is_empty()).then(|| InodeId::new(first.shard(), shard.numbers.start));
         let victim = op.victim().and_then(|(dir, name)| shard.mirror.find(dir, name));
         let moved =
             if let MutateOp::Rename { parent, name, .. } = op { shard.mirror.find(*parent, name) } else { None };
-        match shard.mirror.run(shard.now(now), number, cred, op) {
+        let named = Named { moved, victim };
+        if held_back || shard.log.len() >= shard.length(awaited).full_ops || self.must_wait(id, op, &names, named) {
+            return LocalResult::Full;
+        }
+        if across.is_none() && victim.is_some_and(|ino| ino.shard() != id && self.has_file(ino)) {
+            return LocalResult::Nothing;
+        }
+        let Some(shard) = self.shards.get_mut(&id) else { return LocalResult::Nothing };
+        if !shard.may_change_owner(op, now) {
+            return LocalResult::Nothing;
+        }
+        let number = (!shard.numbers.is_empty()).then(|| InodeId::new(id, shard.numbers.start));
+        let run = match across {
+            Some(_) => shard.mirror.run_across(shard.now(now), cred, op),
+            None => shard.mirror.run(shard.now(now), number, cred, op),
+        };
+        match run {
             LocalRun::Elsewhere => LocalResult::Nothing,
             LocalRun::NeedsNumber => LocalResult::NeedsNumbers,
             LocalRun::Done(reply, None) => LocalResult::Answer(reply),
@@ -267,15 +302,16 @@ impl DelegationCache {
                 self.logged += 1;
                 let given_bytes = op_log::given_bytes(&done.op);
                 shard.log_bytes += given_bytes;
-                let grown = names.into_iter().filter(|_| given_bytes > 0).chain(done.ino);
+                let grown = names.iter().copied().filter(|_| given_bytes > 0).chain(done.ino);
                 shard.limits.grow(grown.flat_map(|ino| shard.mirror.owners(ino)), now);
                 shard.log.push((self.logged, *done));
                 if moved.or(victim).is_some() {
-                    shard.named.insert(self.logged, Named { moved, victim });
+                    shard.named.insert(self.logged, named);
                 }
                 if let Some(ino) = victim.filter(|ino| !shard.mirror.knows(*ino)) {
                     self.gone.insert(ino, self.logged);
                 }
+                self.note_unsent(id, op, &names, named);
                 self.oldest.get_or_insert(now);
                 self.latest = now;
                 LocalResult::Answer(reply)
@@ -283,19 +319,29 @@ impl DelegationCache {
         }
     }
 
-    /// Whether an inode was removed locally and the removal has not reached its shard.
+    /// Whether an inode was removed locally, or linked from another shard, and its own shard does not know that yet.
     pub fn is_gone(&self, ino: InodeId) -> bool {
         self.gone.get(&ino).is_some_and(|place| *place > self.sent())
     }
 
     /// Returns the directory whose delegation should be requested before `op`, if any.
     ///
-    /// Creating a file always triggers a request. `mkdir` and removals do so only if they look like work on a whole
+    /// Creating a file always triggers a request. Other changes of entries do so only if they look like work on a whole
     /// tree: the client recently changed the same directory or requested another delegation.
     pub fn is_wanted(&mut self, op: &MutateOp, now: Nanos) -> Option<InodeId> {
         let (parent, is_certain) = match op {
             MutateOp::Create { parent, content: None, .. } => (*parent, true),
             MutateOp::Unlink { parent, .. } | MutateOp::Rmdir { parent, .. } => (*parent, false),
+            MutateOp::Link { parent, .. } => (*parent, false),
+            MutateOp::Rename { .. } if now < self.renames_pause_until => return None,
+            // On the shard, it would end the delegation of its other directory.
+            MutateOp::Rename { parent, new_parent, .. } if parent.shard() == new_parent.shard() => {
+                if self.has_directory(*parent) {
+                    (*new_parent, true)
+                } else {
+                    (*parent, self.has_directory(*new_parent))
+                }
+            }
             // Subdirectories of the root are spread over shards.
             MutateOp::Mkdir { parent, .. } if *parent != InodeId::ROOT && !self.spread.applies(op) => (*parent, false),
             _ => return None,
@@ -314,9 +360,6 @@ impl DelegationCache {
                 return None;
             }
         }
-        if self.refused.len() > 1024 {
-            self.refused.retain(|_, until| *until > now);
-        }
         if self.refused.get(&parent).is_some_and(|until| *until > now) {
             return None;
         }
@@ -324,8 +367,16 @@ impl DelegationCache {
         Some(parent)
     }
 
+    /// Records that a rename in a delegated directory has run on the shard, as the next ones probably will.
+    pub fn pause_renames(&mut self, now: Nanos) {
+        self.renames_pause_until = now + REFUSED_FOR_NS;
+    }
+
     /// Records that a delegation was refused.
     pub fn refused(&mut self, dir: InodeId, now: Nanos) {
+        if self.refused.len() > 1024 {
+            self.refused.retain(|_, until| *until > now);
+        }
         self.refused.insert(dir, now + REFUSED_FOR_NS);
     }
 
@@ -350,21 +401,28 @@ impl DelegationCache {
         if !self.is_quiet(dir, now) || self.is_gone(dir) {
             return Ok(());
         }
-        let number = self.last_mirror + 1;
-        self.last_mirror = number;
-        let new = || ShardState::new(number, DelegatedTree::new(fs, session, dir.shard(), shards));
-        let shard = self.shards.entry(dir.shard()).or_insert_with(new);
+        let shard = self.state_of((fs, session), dir.shard(), shards);
         let knows = |since| shard.mirror.known_names(dir).is_some_and(|known| known.next_cookie == since);
         if shard.mirror.has_directory(dir) || delegated.since > 0 && !knows(delegated.since) {
             return Ok(());
         }
         shard.clock = (delegated.now, now);
+        let added = shard.mirror.add_directory(delegated).map(drop);
         self.time_slices.begin(dir, now);
-        shard.mirror.add_directory(delegated).map(drop)
+        added
+    }
+
+    /// A shard's state, which starts with an empty mirror.
+    fn state_of(&mut self, (fs, session): (FsId, SessionId), shard: ShardId, shards: u16) -> &mut ShardState {
+        self.last_mirror += 1;
+        let new = || ShardState::new(self.last_mirror, DelegatedTree::new(fs, session, shard, shards));
+        self.shards.entry(shard).or_insert_with(new)
     }
 
     /// Adds a range of reserved inode numbers.
     pub fn add_numbers(&mut self, first: InodeId, count: u32) {
+        // An acquisition in flight may have asked for these numbers.
+        self.acquisitions.touch(acquisition::ANY_FILE);
         if let Some(shard) = self.shards.get_mut(&first.shard()) {
             shard.numbers = first.counter()..first.counter() + u64::from(count);
         }
@@ -535,9 +593,10 @@ fn not_kept(claimed: &[InodeId], kept: &[InodeId]) -> impl Iterator<Item = Inode
     claimed.iter().copied().filter(move |ino| !kept.contains(ino))
 }
 
-/// Files of all directories.
+/// All files in a mirror, each once.
 fn files_of(mirror: &DelegatedTree) -> Vec<InodeId> {
-    mirror.directories().flat_map(|dir| mirror.files_of(dir).unwrap_or_default()).collect()
+    let named = mirror.directories().flat_map(|dir| mirror.files_of(dir).unwrap_or_default());
+    named.filter(|ino| !mirror.is_loose(*ino)).chain(mirror.loose_files()).collect()
 }
 
 #[cfg(test)]

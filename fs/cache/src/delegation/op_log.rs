@@ -97,6 +97,8 @@ impl DelegationCache {
             shard.named = shard.named.split_off(&first.unwrap_or(u64::MAX));
             shard.replay_since_ms = first.and(shard.replay_since_ms);
         }
+        let sent = self.sent();
+        self.unsent.retain(|_, unsent| unsent.place > sent);
         if !self.shards.values().any(ShardState::is_pending) {
             self.oldest = None;
             self.gone.clear();
@@ -139,6 +141,9 @@ impl DelegationCache {
 
     /// The log position of the last unacknowledged operation on an inode, or 0 if there is none.
     pub fn last_of(&self, ino: InodeId) -> u64 {
+        if let Some(unsent) = self.unsent.get(&ino) {
+            return unsent.place;
+        }
         let Some(shard) = self.shards.get(&ino.shard()) else { return 0 };
         let is_on = |logged: &LoggedOp| logged.ino == Some(ino) || logged.op.inodes().contains(&ino);
         let waiting = shard.log.iter().rev().find(|(_, logged)| is_on(logged)).map(|(place, _)| *place);

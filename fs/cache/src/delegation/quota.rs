@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{InodeId, Owner, ShardId};
 use forebay_wire::grant::Owners;
-use forebay_wire::meta::OwnerUsage;
+use forebay_wire::meta::{MutateOp, OwnerUsage};
 
-use super::{DelegationCache, Nanos};
+use super::{DelegationCache, Nanos, ShardState};
 
 /// Minimum interval between queries to a shard. Quotas are redistributed over shards at the same interval.
 const QUERY_INTERVAL_NS: Nanos = 500_000_000;
@@ -61,6 +61,25 @@ impl Limits {
     /// Records that the log is empty.
     pub fn log_is_empty(&mut self) {
         self.in_log = false;
+    }
+}
+
+impl ShardState {
+    /// False if `op` gives a loose file to an owner who may have a quota. The file can be of any size, so the shard decides.
+    pub(super) fn may_change_owner(&mut self, op: &MutateOp, now: Nanos) -> bool {
+        let MutateOp::SetAttr { ino, set } = op else { return true };
+        let Some(attr) = self.mirror.attr(*ino).filter(|_| self.mirror.is_loose(*ino)) else { return true };
+        let user = set.uid.filter(|uid| *uid != attr.uid).map(Owner::User);
+        let (limits, mut may) = (&mut self.limits, true);
+        for owner in user.into_iter().chain(set.gid.filter(|gid| *gid != attr.gid).map(Owner::Group)) {
+            let known = limits.known.get(&owner).copied().filter(|(_, until)| now < *until);
+            may &= known.is_some_and(|(has_one, _)| !has_one);
+            // Ask again early, so that a steady caller never waits.
+            if known.is_none_or(|(_, until)| until < now + LIMITS_TTL_NS / 2) {
+                limits.unknown.insert(owner);
+            }
+        }
+        may
     }
 }
 

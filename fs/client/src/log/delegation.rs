@@ -2,15 +2,17 @@
 //! wait for each other. [`crate::log`] sends the operation log.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{Batch, BatchOutcome, DelegationCache, LocalResult, ServerFallback};
-use forebay_types::{Attr, Cred, FsId, InodeId, LeaseMode, Owner, SessionId, ShardId};
+use forebay_cache::{
+    Batch, BatchOutcome, DelegationCache, LocalResult, ServerFallback, SparseGuard, SparseMutex, Table,
+};
+use forebay_types::{Attr, Cred, FsId, InodeId, LeaseMode, Owner, SessionId, ShardId, Timestamp};
 use forebay_wire::meta::{
-    Delegated, DelegatedDirectory, LoggedOp, MetaAnswer, MetaReply, MutateOp, Named, OwnerUsage, ReadOp,
+    AcquiredFile, Delegated, DelegatedDirectory, LoggedOp, MetaAnswer, MetaReply, MutateOp, Named, OwnerUsage, ReadOp,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -32,6 +34,12 @@ struct State {
     requested: HashMap<InodeId, usize>,
 }
 
+impl Table for State {
+    fn is_empty(&self) -> bool {
+        self.core.is_empty()
+    }
+}
+
 /// The delegation cache, shared between tasks.
 pub(crate) struct Delegations {
     /// Whether this client requests delegations at all.
@@ -39,7 +47,7 @@ pub(crate) struct Delegations {
     /// Above this memory use, a mirror keeps only the attributes of its files.
     mirror_limit_bytes: usize,
     base: Instant,
-    state: Mutex<State>,
+    state: SparseMutex<State>,
     /// Rises whenever `state` is locked for a change.
     generation: AtomicU64,
     /// Signals that a seal was broken or a delegation request ended.
@@ -64,6 +72,12 @@ impl Drop for FreezeGuard {
         self.of.lock().core.unfreeze(self.seal);
         self.of.news.send_replace(());
     }
+}
+
+/// The files to release before a fallback. Their mirrors are frozen until this is dropped.
+pub(crate) struct ConflictingFiles {
+    pub files: Vec<InodeId>,
+    _frozen: Vec<FreezeGuard>,
 }
 
 /// Guard that marks a delegation request as in flight.
@@ -110,7 +124,7 @@ impl Drop for InFlight {
 impl Delegations {
     /// Creates an empty cache. `wanted` enables delegation requests.
     pub fn new(wanted: bool, mirror_limit_bytes: usize) -> Self {
-        let (state, news) = (Mutex::default(), watch::Sender::default());
+        let (state, news) = (SparseMutex::default(), watch::Sender::default());
         Self {
             wanted,
             mirror_limit_bytes,
@@ -127,8 +141,8 @@ impl Delegations {
 
     /// Locks the state for a change, which outdates all [copies of leases](crate::leases::LeaseCopy). [`Self::look`]
     /// does not.
-    fn lock(&self) -> MutexGuard<'_, State> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+    fn lock(&self) -> SparseGuard<'_, State> {
+        let state = self.state.lock();
         self.generation.fetch_add(1, Ordering::SeqCst);
         state
     }
@@ -160,7 +174,12 @@ impl Delegations {
 
     /// Runs a closure on the mirrors under the lock.
     pub fn look<T>(&self, look: impl FnOnce(&DelegationCache) -> T) -> T {
-        look(&self.state.lock().unwrap_or_else(PoisonError::into_inner).core)
+        look(&self.state.lock().core)
+    }
+
+    /// [`Self::look`] for a question about an inode. Returns the default if there is no mirror.
+    pub fn find<T: Default>(&self, find: impl FnOnce(&DelegationCache) -> T) -> T {
+        self.state.if_used(|state| find(&state.core))
     }
 
     /// Subscribes to notifications that a seal was broken or a delegation request ended.
@@ -170,22 +189,22 @@ impl Delegations {
 
     /// The attributes of an inode in the mirror.
     pub fn attr(&self, ino: InodeId) -> Option<Attr> {
-        self.look(|core| core.attr(ino))
+        self.find(|core| core.attr(ino))
     }
 
     /// Whether a directory is delegated.
     pub fn has_directory(&self, dir: InodeId) -> bool {
-        self.look(|core| core.has_directory(dir))
+        self.find(|core| core.has_directory(dir))
     }
 
     /// Whether a file is in the mirror.
     pub fn has_file(&self, ino: InodeId) -> bool {
-        self.look(|core| core.has_file(ino))
+        self.find(|core| core.has_file(ino))
     }
 
     /// Whether an inode was opened locally.
     pub fn is_open(&self, ino: InodeId) -> bool {
-        self.look(|core| core.is_open(ino))
+        self.find(|core| core.is_open(ino))
     }
 
     /// See [`DelegationCache::read`].
@@ -195,13 +214,24 @@ impl Delegations {
 
     /// See [`DelegationCache::run`].
     pub fn run(&self, good: bool, cred: &Cred, op: &MutateOp) -> LocalResult {
+        self.run_by(op, |core, now| core.run(good, cred, op, now))
+    }
+
+    /// See [`DelegationCache::run_across`].
+    pub fn run_across(&self, ino: InodeId, cred: &Cred, op: &MutateOp) -> LocalResult {
+        self.run_by(op, |core, now| core.run_across(ino, cred, op, now))
+    }
+
+    fn run_by(&self, op: &MutateOp, run: impl FnOnce(&mut DelegationCache, u64) -> LocalResult) -> LocalResult {
         let now = self.now();
         let (here, before, after) = {
             let State { core, journaled, .. } = &mut *self.lock();
             let (before, logged) = (core.due(now), core.logged());
-            let here = core.run(good, cred, op, now);
-            if core.logged() > logged {
-                journaled.add_newest(core, op.inodes()[0].shard());
+            let here = run(core, now);
+            if core.logged() > logged
+                && let Some(shard) = op.shard()
+            {
+                journaled.add_newest(core, shard);
             }
             (here, before, core.due(now))
         };
@@ -228,6 +258,12 @@ impl Delegations {
     pub async fn until_answered(&self, dir: InodeId) {
         let mut news = self.watch();
         while self.lock().requested.contains_key(&dir) && news.changed().await.is_ok() {}
+    }
+
+    /// See [`DelegationCache::pause_renames`].
+    pub fn pause_renames(&self) {
+        let now = self.now();
+        self.lock().core.pause_renames(now);
     }
 
     /// Records that a delegation was refused.
@@ -267,15 +303,16 @@ impl Delegations {
     }
 
     /// See [`DelegationCache::begin_fallback`]. Returns the guards, and whether the log must be sent first.
-    pub fn begin_fallback(self: &Arc<Self>, op: &MutateOp) -> (Vec<FreezeGuard>, InFlight, bool) {
-        let ServerFallback { seals, send_first } = self.lock().core.begin_fallback(op);
-        let in_flight = InFlight { of: self.clone(), inodes: op.inodes(), answered: false };
-        (seals.into_iter().map(|seal| self.held(seal)).collect(), in_flight, send_first)
+    pub fn begin_fallback(self: &Arc<Self>, op: &MutateOp) -> (Vec<FreezeGuard>, InFlight, ConflictingFiles, bool) {
+        let ServerFallback { seals, send_first, files: (files, file_seals), inodes } =
+            self.lock().core.begin_fallback(op);
+        let [seals, _frozen] = [seals, file_seals].map(|all| all.into_iter().map(|seal| self.held(seal)).collect());
+        (seals, InFlight { of: self.clone(), inodes, answered: false }, ConflictingFiles { files, _frozen }, send_first)
     }
 
     /// Whether an inode was removed locally and the removal has not reached its shard.
     pub fn is_gone(&self, ino: InodeId) -> bool {
-        self.look(|core| core.is_gone(ino))
+        self.find(|core| core.is_gone(ino))
     }
 
     /// See [`DelegationCache::end_fallback`].
@@ -403,7 +440,7 @@ impl Delegations {
 
     /// See [`DelegationCache::owns`].
     pub fn owns(&self, dir: InodeId, name: &[u8], target: Option<InodeId>) -> bool {
-        self.lock().core.owns(dir, name, target)
+        self.find(|core| core.owns(dir, name, target))
     }
 
     /// See [`DelegationCache::note_lone`].
@@ -430,6 +467,30 @@ impl Delegations {
             tracing::error!(%error, "cannot acquire a file in a delegated directory");
             false
         })
+    }
+
+    /// See [`DelegationCache::changes_many`].
+    pub fn changes_many(&self) -> bool {
+        let now = self.now();
+        self.lock().core.changes_many(now)
+    }
+
+    /// See [`DelegationCache::begin_files`].
+    pub fn begin_files(&self, wanted: InodeId, may: impl Fn(InodeId) -> bool) -> Option<Vec<InodeId>> {
+        let now = self.now();
+        self.lock().core.begin_files(wanted, self.mirror_limit_bytes, now, may)
+    }
+
+    /// See [`DelegationCache::end_files`].
+    pub fn end_files(
+        &self,
+        of: ((FsId, SessionId), u16),
+        reply: (Timestamp, &[AcquiredFile]),
+        may: impl Fn(InodeId) -> bool,
+    ) -> bool {
+        let now = self.now();
+        let acquired = self.lock().core.end_files(of, reply, may, now);
+        acquired.inspect_err(|error| tracing::error!(%error, "cannot install acquired files")).unwrap_or(false)
     }
 
     /// See [`DelegationCache::begin_subtrees`].

@@ -93,6 +93,9 @@ impl<'a> OperationLog<'a> {
             }
             answer => answer?,
         };
+        // Before the batch counts as sent, after which these files can leave their mirrors.
+        let relinked = self.delegations().look(|mirrors| mirrors.relinked_by(shard));
+        relinked.iter().for_each(|ino| self.shards.leases.lock().invalidate(*ino));
         if self.shards.settle_replay(shard, batch.number, &answer.reply).boxed().await? {
             return Ok(());
         }
@@ -104,6 +107,7 @@ impl<'a> OperationLog<'a> {
             BatchOutcome::Lost { ops } => {
                 tracing::error!(%shard, ops, "lost a delegation with unsent operations");
                 self.shards.invalidate_inodes(all);
+                self.shards.release_relinked(relinked);
                 self.shards.reset_registration(shard);
                 Err(ClientError::DelegationLost { ops })
             }
@@ -111,6 +115,7 @@ impl<'a> OperationLog<'a> {
                 tracing::error!(%shard, failed, %reason, "the shard rejected logged operations");
                 // The mirror has diverged from the shard.
                 self.shards.invalidate_inodes(all);
+                self.shards.release_relinked(relinked);
                 Err(ClientError::LogRefused { shard, failed, reason })
             }
             BatchOutcome::Odd => Err(ClientError::UnexpectedReply { what: "a log" }),

@@ -48,7 +48,10 @@ impl Kind {
             ReadOp::FrozenInodes { .. } | ReadOp::FrozenLookup { .. } => Self::Frozen,
             ReadOp::Register { .. } => Self::Register,
             ReadOp::Exclusive { .. } | ReadOp::WriteLease { .. } => Self::Lease,
-            ReadOp::Delegate { .. } | ReadOp::Adopt { .. } | ReadOp::DelegateSubtrees { .. } => Self::Delegate,
+            ReadOp::Delegate { .. }
+            | ReadOp::Adopt { .. }
+            | ReadOp::Acquire { .. }
+            | ReadOp::DelegateSubtrees { .. } => Self::Delegate,
             _ => Self::OtherRead,
         }
     }

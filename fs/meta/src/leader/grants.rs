@@ -217,6 +217,15 @@ fn take_exclusive<K: Kv>(
             return Break(None);
         }
     }
+    if let ReadOp::Acquire { inodes } = op
+        && let Some(&ino) = inodes.first().filter(|ino| here(ino))
+        && shard.may_acquire(by.fs, ino)
+    {
+        table.end_own_contention((by.fs, ino), by.session, now);
+        if table.exclusive((by.fs, ino), by.session, LeasePriority::UnlessContended, now) == Exclusive::Wait {
+            return Break(None);
+        }
+    }
     if let ReadOp::Exclusive { ino, must } = op
         && here(ino)
     {
@@ -467,6 +476,12 @@ impl<K: Kv> GrantBuilder<'_, K> {
                 }
             }
             (MetaReply::Adopted(files), _) => self.for_adoption(files)?,
+            (MetaReply::Acquired { now, files }, _) => {
+                *now = wall;
+                for file in std::mem::take(files) {
+                    files.extend(self.exclusive_or_nothing(file.ino)?.then_some(file));
+                }
+            }
             (MetaReply::Listings(listings), _) => self.for_listings(listings)?,
             (MetaReply::Delegations(directories), _) => self.for_delegations(directories, wall)?,
             (

@@ -110,7 +110,7 @@ impl LeaderLeases {
                 self.own_changes.entry(id).or_default().extend(own);
             }
         }
-        if let (Input::Mutate(mutation), Some(MetaReply::Logged { .. })) = (input, &applied.reply) {
+        if let (Input::Mutate(mutation), None | Some(MetaReply::Logged { .. })) = (input, &applied.reply) {
             for (dir, names) in changes_per_directory(&mutation.op) {
                 self.table.note_work((mutation.fs, dir), names);
             }
@@ -134,6 +134,9 @@ impl LeaderLeases {
         }
         self.change(by_originator, applied.author, told, now_ns);
         self.change(by_anyone, None, told, now_ns);
+        if let Some(author) = applied.author {
+            self.table.note_own_revocations(&applied.by_anyone, author);
+        }
         if let Some((txn, dir)) = locked_directory(input, applied) {
             self.change(vec![dir], applied.author, Some(HeldReply::Start(txn)), now_ns);
         }

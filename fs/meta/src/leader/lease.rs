@@ -157,6 +157,8 @@ struct Leases {
     claims: u32,
     /// When a lease on the inode was last revoked.
     revoked_at: Option<Nanos>,
+    /// The session whose own operation caused that revocation, if no other session had a lease.
+    revoked_by_holder: Option<SessionId>,
     contention_count: u32,
     cool_until: Nanos,
     time_slices: HandoverCredit,

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use forebay_types::{Errno, FileKind, InodeId};
-use forebay_wire::meta::{MetaReply, Mutation, PeerAction};
+use forebay_wire::meta::{LinkCount, MetaReply, Mutation, PeerAction};
 
 use crate::error::Fault;
 use crate::namespace::access::{self, WRITE};
 use crate::namespace::{dir, name};
 use crate::session::Outcome;
 use crate::tx::Tx;
-use crate::txn::{self, Plan, link::Link, peer};
+use crate::txn::{self, Plan, link::Link, peer, relink};
 
 pub(super) fn apply(
     tx: &mut Tx<'_>,
@@ -34,6 +34,13 @@ pub(super) fn apply(
         dir::insert(tx, m.fs, &mut dir, name, ino, attr.kind);
         let reply = MetaReply::Entry { ino, kind: attr.kind, attr: Some(attr), created: true };
         return Ok(Outcome::Done(reply));
+    }
+    if (tx.logged || tx.is_copy) && ino.shard().0 < tx.shard_count {
+        // The client holds the file exclusively, and has checked that it can get this link.
+        let kind = FileKind::Regular;
+        dir::insert(tx, m.fs, &mut dir, name, ino, kind);
+        relink::note(tx, (parent, name), ino, LinkCount::Raised(dir.quota_dir));
+        return Ok(Outcome::Done(MetaReply::Entry { ino, kind, attr: None, created: true }));
     }
     let id = txn::begin(tx)?;
     dir::hold(tx, m.fs, parent, name, id);

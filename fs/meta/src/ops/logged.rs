@@ -7,18 +7,19 @@ use forebay_types::{Errno, InodeId};
 use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation};
 
 use crate::error::Fault;
+use crate::key;
 use crate::namespace::dir;
 use crate::record::StripeState;
 use crate::session::Outcome;
 use crate::tx::{MANY, NEIGHBOURS, Tx};
-use crate::txn::let_go;
-use crate::{key, quota};
+use crate::txn::relink;
 
 /// How far a client's estimate of the shard's time may be ahead. Clocks drift, and differ between leaders. Within this
 /// limit the replay uses the client's timestamp, so that both sides end with the same rows.
 const AHEAD: Duration = Duration::from_secs(60);
 
-/// Whether an operation may appear in an operation log. It must complete within one shard and one log entry.
+/// Whether an operation may appear in an operation log. It must complete within one log entry, except
+/// for the link counts of [other shards' files](relink).
 pub(crate) fn is_loggable(op: &MutateOp) -> bool {
     match op {
         MutateOp::Create { content, .. } => content.is_none(),
@@ -27,6 +28,7 @@ pub(crate) fn is_loggable(op: &MutateOp) -> bool {
         | MutateOp::CommitAll { .. }
         | MutateOp::Mkdir { .. }
         | MutateOp::Rmdir { .. }
+        | MutateOp::Link { .. }
         | MutateOp::Unlink { .. }
         | MutateOp::Rename { .. }
         | MutateOp::SetAttr { .. }
@@ -49,7 +51,7 @@ pub(super) fn needs_rewrite(tx: &Tx<'_>, last: Option<&LoggedOp>, error: &MetaEr
 }
 
 /// Replays a batch. Each operation succeeds or fails independently, as it did on the client.
-pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<MetaReply, Fault> {
+pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<Outcome, Fault> {
     if ops.len() >= MANY {
         expect(tx, m, ops)?;
     }
@@ -57,7 +59,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<M
     let mut failed = Vec::new();
     for (place, logged) in (0..).zip(ops) {
         let before = tx.savepoint();
-        tx.now = logged.now.min(now.plus(AHEAD));
+        (tx.now, tx.place) = (logged.now.min(now.plus(AHEAD)), place);
         if let Err(fault) = one(tx, m, logged) {
             tx.rollback(before);
             match fault {
@@ -65,14 +67,21 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<M
                     tx.now = now;
                     return Err(error.into());
                 }
+                Fault::Refused(MetaError::Posix(Errno::NoEntry)) if precedes_removal(tx, &logged.op) => {}
                 Fault::Refused(error) => failed.push((place, error)),
                 Fault::Broken(error) => return Err(Fault::Broken(error)),
             }
         }
     }
     tx.now = now;
-    let_go::tell(tx, m.fs)?;
-    Ok(MetaReply::Logged { failed, over: quota::over_by_growth(tx, m.fs)? })
+    relink::end_batch(tx, m, failed)
+}
+
+/// Whether an operation on a missing file counts as done. A removal that found the file's name only when it was applied waits
+/// for this batch, so the operation came first.
+fn precedes_removal(tx: &Tx<'_>, op: &MutateOp) -> bool {
+    use MutateOp::{Accessed, RemoveXattr, SetAttr, SetXattr};
+    tx.is_level_five && matches!(op, SetAttr { .. } | SetXattr { .. } | RemoveXattr { .. } | Accessed { .. })
 }
 
 /// Prefetches key ranges that are almost always empty, to save point lookups: the name locks, and the new inode
@@ -119,7 +128,8 @@ pub(super) fn need_unused(tx: &Tx<'_>, m: &Mutation, ino: InodeId) -> Result<(),
 }
 
 pub(super) fn one(tx: &mut Tx<'_>, m: &Mutation, logged: &LoggedOp) -> Result<(), Fault> {
-    if !is_loggable(&logged.op) {
+    let is_link = matches!(logged.op, MutateOp::Link { .. });
+    if !is_loggable(&logged.op) || is_link && !tx.is_level_five {
         return Err(Errno::Invalid.into());
     }
     logged.ino.map_or(Ok(()), |ino| need_unused(tx, m, ino))?;
@@ -129,6 +139,7 @@ pub(super) fn one(tx: &mut Tx<'_>, m: &Mutation, logged: &LoggedOp) -> Result<()
     let outcome = super::mutate(tx, &m, &[]);
     (tx.given, tx.logged) = (None, false);
     match outcome? {
+        Outcome::Done(_) if is_link && logged.ino.is_none() => {}
         // No other session has seen this new inode, so none can have it open.
         Outcome::Done(MetaReply::Entry { ino, created: true, .. }) => drop(tx.closed.insert(ino)),
         // Another session created this name without the client knowing.

@@ -4,21 +4,22 @@
 //! its [history](crate::history).
 
 use forebay_types::{Errno, FileKind, InodeId, limits};
-use forebay_wire::meta::{LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Named, Overlap, ReplayedOp};
+use forebay_wire::meta::{LoggedOp, MetaError, MutateOp, Mutation, Named, Overlap, ReplayedOp};
 
 use crate::error::Fault;
 use crate::namespace::access::{self, Inherited};
 use crate::namespace::dir::{self, NewInode};
 use crate::namespace::name::conflict_name;
 use crate::ops::{create, logged, tmpfile};
-use crate::quota;
 use crate::record::Inode;
+use crate::session::Outcome;
 use crate::tx::Tx;
-use crate::txn::let_go;
+use crate::txn::relink;
 
-pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[ReplayedOp]) -> Result<MetaReply, Fault> {
+pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[ReplayedOp]) -> Result<Outcome, Fault> {
     let mut failed = Vec::new();
     for (place, replayed) in (0..).zip(ops) {
+        tx.place = place;
         let followed = follow_aside(tx, m, replayed)?;
         let (before, replayed) = (tx.savepoint(), followed.as_ref().unwrap_or(replayed));
         match one(tx, m, replayed) {
@@ -34,23 +35,23 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[ReplayedOp]) -> Result
             }
         }
     }
-    let_go::tell(tx, m.fs)?;
-    Ok(MetaReply::Logged { failed, over: quota::over_by_growth(tx, m.fs)? })
+    relink::end_batch(tx, m, failed)
 }
 
-/// Gives a new or renamed inode whose name is taken its [`conflict_name`]. Its contents are in no conflict, and may be the
+/// Gives a new, linked or renamed inode whose name is taken its [`conflict_name`]. Its contents are in no conflict, and may be the
 /// only copy. Later operations also rely on its old name being free.
 ///
 /// Returns the operation's error in the reply, from which the client learns where the inode is: `Exists` if it has that
 /// name, and `NoEntry` if it has none. With `None` the original error stays.
 fn keep(tx: &mut Tx<'_>, m: &Mutation, refused: &ReplayedOp, error: &MetaError) -> Result<Option<Errno>, Fault> {
-    let Some(ino) = refused.logged.ino.or(refused.named.moved) else { return Ok(None) };
+    let linked = if let MutateOp::Link { ino, .. } = refused.logged.op { Some(ino) } else { None };
+    let Some(ino) = refused.logged.ino.or(refused.named.moved).or(linked) else { return Ok(None) };
     // A create that says it moves something was made under a lost lock.
     let is_new = tx.is_level_five && refused.named.moved.is_none();
     let mut aside = ReplayedOp::new(refused.logged.clone(), Named { victim: None, ..refused.named });
     let name = match &mut aside.logged.op {
         MutateOp::Mkdir { name, .. } | MutateOp::Rename { new_name: name, .. } => name,
-        MutateOp::Create { name, .. } if is_new => name,
+        MutateOp::Create { name, .. } | MutateOp::Link { name, .. } if is_new => name,
         _ => return Ok(None),
     };
     *name = conflict_name(name, ino);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use forebay_types::{Errno, FileKind, InodeId};
-use forebay_wire::meta::{MetaReply, Mutation, PeerAction};
+use forebay_wire::meta::{LinkCount, MetaReply, Mutation, PeerAction};
 
 use crate::error::Fault;
 use crate::namespace::access::{self, WRITE};
@@ -10,7 +10,7 @@ use crate::namespace::dir;
 use crate::namespace::name::{self, NameKind};
 use crate::session::Outcome;
 use crate::tx::Tx;
-use crate::txn::{self, Plan, unlink::Unlink};
+use crate::txn::{self, Plan, relink, unlink::Unlink};
 
 pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, parent: InodeId, name: &Bytes) -> Result<Outcome, Fault> {
     let mut dir = dir::need_dir(tx, m.fs, parent, &m.cred)?;
@@ -33,9 +33,9 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, parent: InodeId, name: &Bytes
         return Ok(Outcome::Done(MetaReply::Done));
     }
     if (tx.logged || tx.is_copy) && owner.is_none() {
-        // The client has checked that this is the file's only link. The inode's shard is notified afterwards.
+        // The client holds the file exclusively, or has checked that this is its only link.
         dir::remove(tx, m.fs, &mut dir, name, &dentry);
-        tx.let_go.push(dentry.ino);
+        relink::note(tx, (parent, name), dentry.ino, LinkCount::Lowered);
         return Ok(Outcome::Done(MetaReply::Done));
     }
     let id = txn::begin(tx)?;

@@ -12,7 +12,7 @@ use crate::namespace::name::is_entry_name;
 /// `.` and `..`, which also pay for a directory that is left out.
 const DOTS: u64 = 2;
 /// Long symlinks and ACLs make records large, and the reply must fit a message.
-const RECORD_BYTES: usize = limits::BODY_MAX_BYTES / 4;
+pub(super) const RECORD_BYTES: usize = limits::BODY_MAX_BYTES / 4;
 
 fn subdirectories(entries: &[DirEntry]) -> Vec<InodeId> {
     let below = entries.iter().filter(|entry| entry.kind == FileKind::Directory && is_entry_name(&entry.name));

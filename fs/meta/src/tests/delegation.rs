@@ -91,6 +91,10 @@ impl Client {
 
     fn at_the_shard(&mut self, cred: &Cred, op: MutateOp) -> MetaReply {
         self.flush();
+        for ino in Vec::from_iter(self.delegated_tree.loose_files()) {
+            self.tell_open(ino);
+            self.delegated_tree.forget_file(ino);
+        }
         match &op {
             MutateOp::Mkdir { .. } | MutateOp::Rmdir { .. } => {}
             MutateOp::Unlink { parent, name } => {
@@ -189,6 +193,13 @@ impl Client {
         }
     }
 
+    /// Acquires a file by its number.
+    fn acquire(&mut self, ino: InodeId) {
+        let reply = self.world.read(&Cred::ROOT, SHARD, &ReadOp::Acquire { inodes: vec![ino] });
+        let Ok(MetaReply::Acquired { files, .. }) = reply else { panic!("{reply:?}") };
+        files.iter().for_each(|file| self.delegated_tree.acquire(file).unwrap());
+    }
+
     fn flush(&mut self) {
         let ops = std::mem::take(&mut self.log);
         if ops.is_empty() {
@@ -246,7 +257,9 @@ fn any_op(rng: &mut Rng, client: &mut Client) -> MutateOp {
     let dir = dirs[rng.roll(2) as usize];
     let found = client.delegated_tree.dentry(dir, &name(rng)).unwrap().map(|d| d.ino);
     let ino = found.filter(|_| rng.roll(8) != 0).unwrap_or(dir);
-    match rng.roll(18) {
+    match rng.roll(21) {
+        18..=19 => MutateOp::Link { ino, parent: dirs[rng.roll(2) as usize], name: name(rng) },
+        20 => MutateOp::RemoveXattr { ino, name: "user.x".into() },
         0..=4 => {
             let node = if rng.roll(4) == 0 { NewNode::Symlink("there".into()) } else { NewNode::File };
             let (name, mode) = (name(rng), ([0o600, 0o666, 0o4755][rng.roll(3) as usize]).into());
@@ -347,6 +360,10 @@ fn replay(seed: u64) {
             7..=10 => {
                 let (dir, name) = (client.dirs[rng.roll(2) as usize], name(&mut rng));
                 client.adopt(dir, &name, 1 + rng.roll(3) as usize);
+            }
+            12..=16 => {
+                let found = client.delegated_tree.find(client.dirs[rng.roll(2) as usize], &name(&mut rng));
+                found.into_iter().for_each(|ino| client.acquire(ino));
             }
             11 => {
                 client.flush();

@@ -10,6 +10,7 @@ mod delegation;
 mod errnos;
 mod frozen;
 mod fsck;
+mod links;
 mod lists;
 mod loans;
 mod moves;

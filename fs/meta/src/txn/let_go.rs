@@ -1,7 +1,7 @@
 //! Background transactions that release references held in other shards. No client waits for them.
 //!
-//! They drop the links of remote files that a client unlinked in a delegated directory, batched per log entry. They
-//! also return [cross-shard stripe references](crate::data::loans).
+//! They return [cross-shard stripe references](crate::data::loans). Below cluster level 5, they also take the place of
+//! [`super::relink`] for the remote files that a client unlinked in a delegated directory.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,10 @@ use crate::tx::Tx;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub(crate) struct LetGo;
 
-/// Notifies the shards whose files have lost entries since the last call.
-pub(crate) fn tell(tx: &mut Tx<'_>, fs: FsId) -> Result<(), Fault> {
+/// Notifies the shards of files that have lost an entry.
+pub(crate) fn tell(tx: &mut Tx<'_>, fs: FsId, files: impl Iterator<Item = InodeId>) -> Result<(), Fault> {
     let mut by_shard: BTreeMap<ShardId, Vec<InodeId>> = BTreeMap::new();
-    for ino in std::mem::take(&mut tx.let_go) {
+    for ino in files {
         by_shard.entry(ino.shard()).or_default().push(ino);
     }
     by_shard.into_iter().try_for_each(|(shard, inodes)| launch(tx, fs, shard, PeerAction::DropLinks { inodes }))

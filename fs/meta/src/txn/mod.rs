@@ -15,6 +15,7 @@ pub(crate) mod link;
 pub(crate) mod mkdir;
 pub(crate) mod moved;
 pub(crate) mod peer;
+pub(crate) mod relink;
 pub(crate) mod rename;
 pub(crate) mod replace;
 pub(crate) mod rmdir;
@@ -54,6 +55,7 @@ pub(crate) enum Plan {
     Borrow(Box<borrow::Borrow>),
     Pin(Box<crate::data::pins::PinTxn>),
     Replace(Box<replace::Replace>),
+    Relink(Box<relink::Relink>),
 }
 
 /// What a transaction does next.
@@ -254,11 +256,14 @@ pub(crate) fn inodes(tx: &Tx<'_>, record: &TxnRecord) -> Result<Vec<InodeId>, Sh
         Plan::Link(plan) => vec![plan.ino],
         Plan::Rename(plan) => plan.inodes(),
         Plan::Replace(plan) => plan.inodes(),
-        Plan::Unlink(_) | Plan::Moved(_) | Plan::LetGo(_) | Plan::Borrow(_) | Plan::Pin(_) => Vec::new(),
+        Plan::Unlink(_) | Plan::Moved(_) | Plan::LetGo(_) | Plan::Borrow(_) | Plan::Pin(_) | Plan::Relink(_) => {
+            Vec::new()
+        }
     };
     let of_steps = record.round.asks.iter().flat_map(|(_, action)| match action {
         PeerAction::DropLink { ino, .. } | PeerAction::SetPart { ino, .. } => vec![*ino],
         PeerAction::DropLinks { inodes } => inodes.clone(),
+        PeerAction::Relink { changes } => changes.iter().map(|change| change.ino).collect(),
         _ => Vec::new(),
     });
     Ok(of_plan.into_iter().chain(of_steps).collect())
@@ -275,6 +280,7 @@ fn directories(record: &TxnRecord) -> Vec<InodeId> {
         Plan::Mkdir(_)
         | Plan::Unlink(_)
         | Plan::Link(_)
+        | Plan::Relink(_)
         | Plan::Replace(_)
         | Plan::Split(_)
         | Plan::Spread(_)
@@ -299,6 +305,7 @@ fn proceed(tx: &mut Tx<'_>, record: &mut TxnRecord, replies: &[MetaReply]) -> Re
         Plan::Unlink(plan) => plan.answered(tx, fs, reply),
         Plan::Link(plan) => plan.answered(tx, fs, reply),
         Plan::Replace(plan) => plan.answered(tx, fs, reply),
+        Plan::Relink(plan) => plan.answered(tx, fs, &replies),
         Plan::Rename(plan) => plan.answered(tx, fs, txn, &replies),
         Plan::Split(plan) => plan.answered(tx, fs, reply),
         Plan::Spread(plan) => plan.answered(tx, fs, reply),

@@ -106,6 +106,7 @@ fn act(tx: &mut Tx<'_>, step: &PeerStep) -> Result<MetaReply, Fault> {
             }
             Ok(MetaReply::Done)
         }
+        PeerAction::Relink { changes } => super::relink::apply(tx, fs, changes),
         PeerAction::PlaceName(new) => place(tx, fs, txn, new),
         PeerAction::InsertName { parent, name, ino, kind } => insert(tx, fs, txn, (*parent, name), (*ino, *kind)),
         PeerAction::ReleaseName { parent, name } => {

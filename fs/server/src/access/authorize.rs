@@ -393,6 +393,7 @@ impl<'a> Principal<'a> {
             | R::WriteLease { .. }
             | R::Delegate { .. }
             | R::Adopt { .. }
+            | R::Acquire { .. }
             | R::DelegateSubtrees { .. }
             | R::GrantQuota { .. } => (true, true),
             R::Fsck(FsckRead::ColdFiles { .. } | FsckRead::ObjectUses { .. })

@@ -128,7 +128,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
     let writes = [
         ("chunk", "Put"),
         ("cluster", "GrantSpace"),
-        ("read", "Register Exclusive WriteLease Delegate Adopt GrantQuota DelegateSubtrees"),
+        ("read", "Register Exclusive WriteLease Delegate Adopt Acquire GrantQuota DelegateSubtrees"),
         (
             "mutate",
             "Create Mkdir CreateTree Tmpfile Unlink Rmdir Rename Link SetAttr SetXattr RemoveXattr Fallocate Reserve",

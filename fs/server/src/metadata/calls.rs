@@ -7,7 +7,7 @@ mod split;
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_meta::touch::{directory_of, is_commit, written};
+use forebay_meta::touch::{directory_of, is_commit, unlinked, unlinked_by_step, written};
 use forebay_meta::{
     Claim, EarlyRead, HOST_SESSION, HeldReply, Input, MutationContext, PendingFlushes, Requester, ShardError,
     can_propose, finish_read,
@@ -251,6 +251,10 @@ impl Metadata {
             Ok(below) => below,
             Err(error) => return MetaReply::Error(error).into(),
         };
+        let files = match self.claim_files(served, fs, id.session, Vec::new(), unlinked(&mutation.op)).await {
+            Ok(files) => files,
+            Err(error) => return MetaReply::Error(error).into(),
+        };
         let refusal = served.leases.with(|leader_state| {
             let (shard, table) = (read_lock(&served.shard), &leader_state.leader_leases.table);
             match can_propose(&shard, table, &mutation)? || is_planted("logs-without-leases") {
@@ -275,7 +279,7 @@ impl Metadata {
         }
         let (asked, term) = (MutationContext::of(&mutation), claims.term);
         // Keep the claims even if the caller times out: the mutation in flight still changes those inodes.
-        let reply = self.submit_holding(served.id, term, Input::Mutate(mutation), (claims, below, delay)).await;
+        let reply = self.submit_holding(served.id, term, Input::Mutate(mutation), (claims, below, files, delay)).await;
         let answer = |leader_state: &mut LeaderState| {
             if id.session == HOST_SESSION {
                 return reply.into();
@@ -301,8 +305,17 @@ impl Metadata {
             Ok(claims) => claims,
             Err(error) => return MetaReply::Error(error),
         };
+        let replaced = match &step.action {
+            PeerAction::PlaceName(new) => vec![(new.parent, &new.name[..])],
+            _ => Vec::new(),
+        };
+        let files = match self.claim_files(served, step.fs, step.author, unlinked_by_step(&step.action), replaced).await
+        {
+            Ok(files) => files,
+            Err(error) => return MetaReply::Error(error),
+        };
         let term = claims.term;
-        let reply = self.submit_holding(served.id, term, Input::Peer(step), claims).await;
+        let reply = self.submit_holding(served.id, term, Input::Peer(step), (claims, files)).await;
         self.settled(served, told, term, |_| reply).await.unwrap_or_else(MetaReply::Error)
     }
 

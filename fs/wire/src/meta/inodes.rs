@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use forebay_types::InodeId;
+use forebay_types::{InodeId, ShardId};
 
 use super::rewrite::RewriteOp;
 use super::{DirMove, MutateOp, QuotaChange, ReadOp};
@@ -40,6 +40,7 @@ impl ReadOp {
             | Self::GrantQuota { .. }
             | Self::Owners { .. }
             | Self::Adopt { .. }
+            | Self::Acquire { .. }
             | Self::ListSubtrees { .. }
             | Self::DelegateSubtrees { .. }
             | Self::GetAttrs { .. }
@@ -104,6 +105,14 @@ impl MutateOp {
             | Self::Replay(_)
             | Self::Rewritable { .. }
             | Self::Quota(_) => Vec::new(),
+        }
+    }
+
+    /// The shard that runs a mutation which refers to inodes.
+    pub fn shard(&self) -> Option<ShardId> {
+        match self {
+            Self::Link { parent, .. } => Some(parent.shard()),
+            op => op.inodes().first().map(|ino| ino.shard()),
         }
     }
 

@@ -268,4 +268,27 @@ pub enum PeerAction {
         owner: Option<u32>,
         content: ContentVersion,
     },
+    /// Change the link counts of files, in order, for the entries that a client's operation log has added and removed.
+    /// Returns [`MetaReply::Logged`] with the refused changes. The originator keeps its leases.
+    Relink { changes: Vec<LinkChange> },
+}
+
+/// The effect on a file of a logged `link` or `unlink` in a directory of another shard.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct LinkChange {
+    pub ino: InodeId,
+    /// When the operation ran.
+    pub at: Timestamp,
+    pub count: LinkCount,
+}
+
+/// How a link count changes.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum LinkCount {
+    /// The file has a new entry, in a directory with this quota directory.
+    Raised(Option<InodeId>),
+    /// It has lost one.
+    Lowered,
+    /// The same batch adds the entry and removes it, so only the change time moves.
+    Kept,
 }

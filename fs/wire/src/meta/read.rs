@@ -280,6 +280,12 @@ pub enum ReadOp {
         /// Whether the caller is about to run the file, and not to write it.
         runs: bool,
     },
+    /// [`Self::Adopt`] for files in any directories, with any number of links. Only the first file's leases are revoked.
+    /// The others come along if they have its owner and no other session's lease. Returns [`MetaReply::Acquired`].
+    Acquire {
+        /// At most [`forebay_types::limits::INODES_PER_ADOPTION`]. They need not exist.
+        inodes: Vec<InodeId>,
+    },
 }
 
 /// The most entries, with `.` and `..`, that a walk of subtrees returns.

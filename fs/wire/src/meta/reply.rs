@@ -181,6 +181,22 @@ pub enum MetaReply {
     Delegations(Vec<DelegatedDirectory>),
     /// Reply to [`StripeCall::References`](super::StripeCall::References).
     References(super::rewrite::ReferencePage),
+    /// Reply to [`ReadOp::Acquire`].
+    Acquired {
+        /// The shard's time.
+        now: Timestamp,
+        files: Vec<AcquiredFile>,
+    },
+}
+
+/// A file that a session now holds exclusively, without its extents.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct AcquiredFile {
+    pub ino: InodeId,
+    /// Its encoded inode record.
+    pub record: Bytes,
+    /// The names and values of all its extended attributes, unless they are too large.
+    pub xattrs: Option<Vec<(Bytes, Bytes)>>,
 }
 
 /// A directory of a delegated subtree.

@@ -45,7 +45,7 @@ impl Leases {
             self.contention_count += 1;
             self.time_slices = HandoverCredit::default();
         }
-        self.revoked_at = Some(now);
+        (self.revoked_at, self.revoked_by_holder) = (Some(now), None);
     }
 }
 
@@ -155,6 +155,22 @@ impl LeaseTable {
         }
         let awaited = !concerned.is_empty() || ttls_until > now;
         awaited.then_some(Barrier { number, author, inodes: concerned, ttls_until })
+    }
+
+    /// Call it after [`Self::changed`] for the files that a step of `author`'s transaction has changed.
+    pub fn note_own_revocations(&mut self, inodes: &[Inode], author: SessionId) {
+        for inode in inodes {
+            if let Some(leases) = self.inodes.get_mut(inode).filter(|leases| leases.holders.keys().eq([&author])) {
+                leases.revoked_by_holder = Some(author);
+            }
+        }
+    }
+
+    /// Ends a cool-down that the session has caused itself. Its steps would renew that for as long as it lacks the file.
+    pub fn end_own_contention(&mut self, inode: Inode, session: SessionId, now: Nanos) {
+        if let Some(leases) = self.inodes.get_mut(&inode).filter(|leases| leases.revoked_by_holder == Some(session)) {
+            leases.cool_until = leases.cool_until.min(now);
+        }
     }
 
     /// Returns a barrier for a reply that reveals the state of these inodes without changing them, such as an error.

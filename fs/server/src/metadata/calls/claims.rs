@@ -27,7 +27,7 @@ impl Metadata {
                     Claimant::Session(session, number) | Claimant::Committer(session, number) => {
                         leader_state.leader_leases.table.admit(served.id, session, number, now)?
                     }
-                    Claimant::Shard => leader_state.leader_leases.table.admit_internal(now)?,
+                    Claimant::Shard | Claimant::Remover(_) => leader_state.leader_leases.table.admit_internal(now)?,
                 }
                 let (term, lead) = (leader_state.leader_leases.table.term(), served.lead.get());
                 // A deposed leader must stop waiting and redirect the client.
@@ -41,7 +41,7 @@ impl Metadata {
                 }
                 let mut claim = |ino: &InodeId| match by {
                     Claimant::Session(session, _) => leader_state.leader_leases.table.claim((fs, *ino), session, now),
-                    Claimant::Committer(session, _) => {
+                    Claimant::Committer(session, _) | Claimant::Remover(session) => {
                         leader_state.leader_leases.table.claim_for_commit((fs, *ino), session, now)
                     }
                     Claimant::Shard => leader_state.leader_leases.table.claim_undelegated((fs, *ino), now),
@@ -83,6 +83,29 @@ impl Metadata {
             }
         }
     }
+
+    /// Claims the files of this shard that lose an entry, given by `inodes` and by `names`. A session other than `author`
+    /// may have unsent links to them, or have them open unknown to this leader.
+    pub(super) async fn claim_files(
+        &self,
+        served: &Arc<ReplicaHandle>,
+        fs: FsId,
+        author: SessionId,
+        mut inodes: Vec<InodeId>,
+        names: Vec<(InodeId, &[u8])>,
+    ) -> Result<Option<Claims>, MetaError> {
+        for (dir, name) in names.into_iter().filter(|(dir, _)| dir.shard() == served.id) {
+            let found = read_lock(&served.shard).find(fs, dir, name).ok().flatten();
+            inodes.extend(found.filter(|(_, kind)| *kind != FileKind::Directory).map(|(ino, _)| ino));
+        }
+        inodes.retain(|ino| ino.shard() == served.id);
+        inodes.sort_unstable();
+        inodes.dedup();
+        if inodes.is_empty() {
+            return Ok(None);
+        }
+        self.claim(served, fs, Claimant::Remover(author), inodes).await.map(Some)
+    }
 }
 
 /// The party that claims inodes.
@@ -92,6 +115,8 @@ pub(super) enum Claimant {
     Session(SessionId, u64),
     /// The same, for a commit of written data.
     Committer(SessionId, u64),
+    /// A session whose operation removes or moves entries of files, perhaps from another shard.
+    Remover(SessionId),
     /// Another shard.
     Shard,
 }
