@@ -25,7 +25,8 @@
 //! * [`SequentialStream`] decides how far to read ahead, from its file's [`ReadHistory`].
 //! * [`ReadCacheIndex`] indexes the node's read cache, and [`PassthroughCache`] its whole-file copies for FUSE passthrough.
 //!
-//! [`ByInode`] splits a table and its lock by inode, and [`ByKey`] by any other key.
+//! [`ByInode`] splits a table and its lock by inode, and [`ByKey`] by any other key. A [`SparseMutex`] is not locked
+//! to search an empty table.
 #![forbid(unsafe_code)]
 
 mod by_inode;
@@ -34,6 +35,7 @@ mod delegation;
 mod leases;
 mod prefetch;
 mod recent_map;
+mod sparse;
 mod writeback;
 
 pub use by_inode::{ByInode, ByKey};
@@ -58,6 +60,7 @@ pub use prefetch::sequential::{ReadHistory, STREAM_BEHIND_BYTES, STREAM_READ_BYT
 pub use prefetch::stat::{MissAction, StatPrefetcher};
 pub use prefetch::strides::StrideDetector;
 pub use prefetch::subtrees::{SubtreePrefetcher, TreeWalk};
+pub use sparse::{SparseGuard, SparseMutex, Table};
 pub use writeback::buffer::WriteBuffer;
 pub use writeback::build_stripe::{BuiltStripe, StripePieces, build_stripe, build_stripe_pieces};
 pub use writeback::pack::{Packed, Run, pack};

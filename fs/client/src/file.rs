@@ -6,11 +6,12 @@ pub(crate) mod opens;
 pub(crate) mod shape;
 mod silent_writers;
 
+use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 
-use forebay_cache::{ByInode, WriteBuffer};
+use forebay_cache::{ByInode, SparseMutex, WriteBuffer};
 use forebay_erasure::compress::Backoff;
 use forebay_types::{Attr, ByteRange, InodeId, LifetimeClass, Timestamp};
 use rustc_hash::FxHashMap;
@@ -76,6 +77,7 @@ pub(crate) struct FileState {
     pub is_at_capacity: bool,
     /// The lifetime class, once a flush has asked for it.
     pub class: Option<LifetimeClass>,
+    pub lease: LeaseCopy,
     /// Cached extents.
     pub known: ExtentCache,
     /// The last read of cold data came straight from its tier, because the hot tier had no room.
@@ -87,6 +89,8 @@ pub(crate) struct FileState {
     pub closed_dirty: bool,
     /// Open count in this process.
     pub opens: u32,
+    /// Whether it has left the table.
+    is_forgotten: bool,
 }
 
 /// The attribute changes that writes cause, and who has made the writes.
@@ -142,7 +146,6 @@ pub fn wall_clock() -> Timestamp {
 pub(crate) struct File {
     pub ino: InodeId,
     state: Mutex<FileState>,
-    pub lease: LeaseCopy,
     /// Serializes flushes and size changes.
     pub flush_lock: Arc<tokio::sync::Mutex<()>>,
     /// Serializes the flushes of data under range leases. Taken before `flush_lock`.
@@ -157,6 +160,19 @@ pub(crate) struct File {
 }
 
 impl File {
+    fn new(ino: InodeId, opens: u32) -> Arc<Self> {
+        Arc::new(Self {
+            ino,
+            state: Mutex::new(FileState { opens, ..FileState::default() }),
+            flush_lock: Arc::default(),
+            range_flush_lock: tokio::sync::Mutex::default(),
+            dirtied: tokio::sync::Notify::new(),
+            merged: tokio::sync::Notify::new(),
+            lost: AtomicU64::new(0),
+            recall_lock: tokio::sync::Mutex::default(),
+        })
+    }
+
     /// How often an application's lock on the file was lost.
     pub fn times_lost(&self) -> u64 {
         self.lost.load(Ordering::Acquire)
@@ -169,6 +185,15 @@ impl File {
 
     pub fn lock(&self) -> MutexGuard<'_, FileState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// [`Self::lock`] for a caller that holds a lock which the file's holder may be waiting for.
+    pub fn try_lock(&self) -> Option<MutexGuard<'_, FileState>> {
+        match self.state.try_lock() {
+            Ok(state) => Some(state),
+            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+            Err(TryLockError::WouldBlock) => None,
+        }
     }
 }
 
@@ -283,6 +308,11 @@ impl FileState {
         self.unleased_since_ms.filter(|_| !self.is_clean())
     }
 
+    /// Whether a close has nothing to wait for or to report.
+    pub fn is_settled(&self) -> bool {
+        self.is_clean() && self.merges.is_empty() && self.error.is_none()
+    }
+
     /// Whether no data is dirty or being flushed.
     pub fn is_clean(&self) -> bool {
         self.dirty.is_empty() && self.flushing.is_none()
@@ -292,7 +322,7 @@ impl FileState {
 /// The table of files by inode, and their total dirty bytes.
 #[derive(Default)]
 pub(crate) struct Files {
-    by_ino: ByInode<Mutex<FxHashMap<InodeId, Arc<File>>>>,
+    by_ino: ByInode<SparseMutex<FxHashMap<InodeId, Arc<File>>>>,
     dirty_bytes: AtomicU64,
     /// The memory that dirty data took besides its bytes, at the last tick of the write-back timer. Tiny writes take
     /// hundreds of times their size.
@@ -306,7 +336,7 @@ pub(crate) struct Files {
     pub quota_grants: QuotaGrants,
     pub losses: Losses,
     /// The files whose [`MergeQueue`] is not empty.
-    pub merging: Mutex<std::collections::BTreeSet<InodeId>>,
+    pub merging: SparseMutex<std::collections::BTreeSet<InodeId>>,
 }
 
 impl Files {
@@ -317,36 +347,47 @@ impl Files {
 
     /// Returns an inode's file state, creating it if needed.
     pub fn get(&self, ino: InodeId) -> Arc<File> {
-        let new = || {
-            Arc::new(File {
-                ino,
-                state: Mutex::default(),
-                lease: LeaseCopy::default(),
-                flush_lock: Arc::default(),
-                range_flush_lock: tokio::sync::Mutex::default(),
-                dirtied: tokio::sync::Notify::new(),
-                merged: tokio::sync::Notify::new(),
-                lost: AtomicU64::new(0),
-                recall_lock: tokio::sync::Mutex::default(),
-            })
-        };
-        self.by_ino.lock(ino).entry(ino).or_insert_with(new).clone()
+        self.by_ino.lock(ino).entry(ino).or_insert_with(|| File::new(ino, 0)).clone()
+    }
+
+    /// Counts an open. The file's state then stays in the table until that ends.
+    pub fn open(&self, ino: InodeId) {
+        loop {
+            let file = match self.by_ino.lock(ino).entry(ino) {
+                Entry::Occupied(known) => known.get().clone(),
+                Entry::Vacant(place) => {
+                    place.insert(File::new(ino, 1));
+                    return;
+                }
+            };
+            let mut state = file.lock();
+            if !state.is_forgotten {
+                state.opens += 1;
+                return;
+            }
+        }
     }
 
     /// Returns an inode's file state, if it exists.
     pub fn find(&self, ino: InodeId) -> Option<Arc<File>> {
-        self.by_ino.lock(ino).get(&ino).cloned()
+        self.by_ino.of(ino).if_used(|files| files.get(&ino).cloned())
     }
 
     /// Drops a file's state if it is not open, not dirty and has no unreported error.
     pub fn forget(&self, ino: InodeId) {
-        let mut files = self.by_ino.lock(ino);
-        let Some(file) = files.get(&ino) else { return };
-        let state = file.lock();
-        let idle = state.opens == 0 && state.is_clean() && state.merges.is_empty() && state.error.is_none();
-        drop(state);
-        if idle {
-            files.remove(&ino);
+        loop {
+            let mut files = self.by_ino.lock(ino);
+            let Some(file) = files.get(&ino).cloned() else { return };
+            if let Some(mut state) = file.try_lock() {
+                if state.opens == 0 && state.is_settled() {
+                    state.is_forgotten = true;
+                    files.remove(&ino);
+                }
+                return;
+            }
+            // The file's holder may be waiting for a cache, whose holder searches this table.
+            drop(files);
+            drop(file.lock());
         }
     }
 
@@ -402,7 +443,7 @@ impl Files {
     pub fn all(&self) -> Vec<Arc<File>> {
         let mut all = Vec::new();
         for table in self.by_ino.parts() {
-            all.extend(table.lock().unwrap_or_else(PoisonError::into_inner).values().cloned());
+            all.extend(table.lock().values().cloned());
         }
         all
     }

@@ -13,6 +13,7 @@ use forebay_wire::cluster::{ClusterError, ClusterReply, ClusterRequest, ClusterS
 use forebay_wire::meta::MutateOp;
 use futures::future::BoxFuture;
 
+pub use self::reads::FileRead;
 use crate::background::Background;
 use crate::dedup::Deduplicator;
 use crate::file::Files;

@@ -160,7 +160,7 @@ impl Filesystem {
         let fs = Self::assemble(cluster, (name, *id), session, leases, saved.export.clone().map(|it| it.map(Arc::new)));
         fs.shards.locks.inherit(HeldLocks::from_parts(&saved.locks, &saved.lost_locks), saved.numbers_from);
         fs.files.losses.replace_latest(saved.loss.map(ClientError::Posix));
-        saved.open.iter().for_each(|(ino, _)| fs.opened(*ino));
+        saved.open.iter().for_each(|(ino, _)| fs.files.open(*ino));
         let mut opens = fs.shards.opens.lock();
         for (ino, write) in saved.open.iter().copied().chain(saved.closed.iter().map(|ino| (*ino, false))) {
             opens.open(ino, write);

@@ -67,13 +67,15 @@ pub(crate) struct Leases {
     core: Mutex<LeaseCache>,
     /// Those of `core`, for [`copies`].
     generations: Arc<Generations>,
+    /// When each shard's leases expire, as in `core`. It changes under that lock.
+    expiries: Box<[AtomicU64]>,
     found: Mutex<LookupHints>,
     base: Instant,
     listener: OnceLock<Arc<dyn InvalidationListener>>,
     /// Serializes the registrations with each shard.
     registrations: Mutex<HashMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
     /// The earliest time of each shard's next early renewal.
-    renewals: Mutex<HashMap<ShardId, Instant>>,
+    renewals: Box<[AtomicU64]>,
     /// The last sequence number used for a registration, open or close.
     attempts: AtomicU64,
     /// Signals that there is a new registration to poll.
@@ -98,6 +100,11 @@ pub(crate) struct Leases {
     inherited: Mutex<BTreeMap<ShardId, InheritedLeases>>,
 }
 
+/// A zero for each possible shard.
+pub(crate) fn by_shard() -> Box<[AtomicU64]> {
+    (0..limits::MAX_SHARDS).map(|_| AtomicU64::new(0)).collect()
+}
+
 impl Default for Leases {
     fn default() -> Self {
         Self::new(&ClientOptions::default())
@@ -117,12 +124,13 @@ impl Leases {
             contacts: Contacts::default(),
             inherited: Mutex::default(),
             generations: core.generations(),
+            expiries: by_shard(),
             core: Mutex::new(core),
             found: Mutex::default(),
             base: Instant::now(),
             listener: OnceLock::new(),
             registrations: Mutex::default(),
-            renewals: Mutex::default(),
+            renewals: by_shard(),
             attempts: AtomicU64::new(0),
             changed: Notify::new(),
             most: options.most_leases,
@@ -152,12 +160,9 @@ impl Leases {
 
     /// Whether an early renewal of a shard's leases is due. If so, the caller must do it.
     fn begin_renewal(&self, shard: ShardId) -> bool {
-        let (mut renewals, now) = (self.renewals.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        let is_due = renewals.get(&shard).is_none_or(|next| *next <= now);
-        if is_due {
-            renewals.insert(shard, now + RENEW_AFTER);
-        }
-        is_due
+        let now = self.now();
+        let postpone = |next| (next <= now).then_some(now + RENEW_AFTER.as_nanos() as u64);
+        self.renewals[usize::from(shard.0)].try_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok()
     }
 
     pub fn set_invalidation_listener(&self, listener: Arc<dyn InvalidationListener>) {
@@ -182,7 +187,7 @@ impl Leases {
             return false;
         }
         core.registered(shard, number, kept, valid_until);
-        self.journal_expiry(&core, shard);
+        self.publish_expiry(&core, shard);
         drop(core);
         self.changed.notify_one();
         true
@@ -191,13 +196,24 @@ impl Leases {
     fn renewed(&self, shard: ShardId, number: u64, seen: u64, valid_until: u64) {
         let mut core = self.lock();
         core.renewed(shard, number, seen, valid_until);
-        self.journal_expiry(&core, shard);
+        self.publish_expiry(&core, shard);
+    }
+
+    fn publish_expiry(&self, core: &LeaseCache, shard: ShardId) {
+        self.journal_expiry(core, shard);
+        self.expiry(shard).store(core.valid_for(shard, 0), Ordering::SeqCst);
+    }
+
+    fn expiry(&self, shard: ShardId) -> &AtomicU64 {
+        &self.expiries[usize::from(shard.0)]
     }
 
     /// Starts a registration with a shard's leader, and returns the previous lease expiry.
     pub fn begin_registration(&self, shard: ShardId) -> u64 {
         let inherited = self.inherited().get(&shard).map_or(0, |leases| leases.expiry);
         let mut core = self.lock();
+        // Before the generations rise, so that no copy has a new generation and the old expiry.
+        self.expiry(shard).store(0, Ordering::SeqCst);
         let expiry = core.begin_registration(shard).max(inherited);
         self.contacts.note_expiry(shard, expiry);
         expiry
@@ -236,17 +252,33 @@ impl Leases {
         }
     }
 
+    /// For how many more nanoseconds a shard's leases are valid.
+    pub fn valid_for(&self, shard: ShardId) -> u64 {
+        self.expiry(shard).load(Ordering::SeqCst).saturating_sub(self.now())
+    }
+
     /// Whether a shard's leases are valid.
     pub fn is_valid(&self, shard: ShardId) -> bool {
-        self.lock().is_valid(shard, self.now())
+        self.valid_for(shard) > 0
     }
 
     /// An inode's cached attributes, if they are valid.
     pub fn attr(&self, ino: InodeId) -> Option<Attr> {
-        match self.delegations.attr(ino) {
-            Some(attr) => self.is_valid(ino.shard()).then_some(attr),
-            None if self.delegations.is_gone(ino) => None,
-            None => self.lock().attr(ino, self.now()).copied(),
+        self.attr_and_expiry(ino).map(|(attr, _)| attr)
+    }
+
+    /// [`Self::attr`], and when their lease expires. That has passed if they are cached under a short TTL.
+    pub fn attr_and_expiry(&self, ino: InodeId) -> Option<(Attr, u64)> {
+        match self.delegations.find(|mirrors| (mirrors.attr(ino), mirrors.is_gone(ino))) {
+            (Some(attr), _) => {
+                let expiry = self.expiry(ino.shard()).load(Ordering::SeqCst);
+                (self.now() < expiry).then_some((attr, expiry))
+            }
+            (None, true) => None,
+            (None, false) => {
+                let (core, now) = (self.lock(), self.now());
+                Some((*core.attr(ino, now)?, now + core.remaining_ttl(ino, now)))
+            }
         }
     }
 
@@ -376,7 +408,7 @@ impl Drop for Change {
 impl Shards {
     pub fn cached_attr(&self, ino: InodeId) -> Option<Attr> {
         let Some(file) = self.files.find(ino) else { return self.leases.cached_merged_attr(ino) };
-        let attr = self.leases.attr_through(ino, &file.lease)?;
+        let attr = self.leases.attr_through(ino, &mut file.lock().lease)?;
         if attr.parts == 0 { Some(attr) } else { self.leases.cached_merged_attr(ino) }
     }
 }

@@ -63,7 +63,7 @@ pub use error::{ClientError, absent_is_none, unless_gone};
 pub use file::fence::{Holders, Lineage, LockListener, LostLock};
 pub use file::shape::Allocation;
 pub use file::wall_clock;
-pub use filesystem::Filesystem;
+pub use filesystem::{FileRead, Filesystem};
 pub use forebay_meta::{mode_in_other_group, mode_permits, narrowed_acl, plain_mode};
 pub use handover::{SavedSession, Suspension};
 pub use journal::{Notes, Request};

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use forebay_cache::WriteBuffer;
-use forebay_types::{ByteRange, Errno, Extent, InodeId, Location};
+use forebay_types::{ByteRange, Errno, Extent, Location};
 use forebay_wire::tier::{TaskSpec, TierError};
 
 use self::extent_cache::KnownExtents;
@@ -71,19 +71,25 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub async fn read_pieces(&self, ino: InodeId, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
-        let file = self.files.get(ino);
-        self.write_back.settle_unleased(&file).await?;
-        let written = file.lock().dirty.part(ByteRange::new(offset, len.into()));
-        if written.bytes() == u64::from(len) {
-            let mut whole = BytesMut::zeroed(len as usize);
-            written.read(offset, &mut whole);
-            return Ok(vec![whole.freeze()]);
+    pub async fn read_pieces(&self, file: &Arc<File>, range: ByteRange) -> Result<Vec<Bytes>, ClientError> {
+        let mut view = self.clean_view(file, range);
+        if view.is_none() {
+            self.write_back.settle_unleased(file).await?;
+            let written = file.lock().dirty.part(range);
+            if written.bytes() == range.len {
+                let mut whole = BytesMut::zeroed(range.len as usize);
+                written.read(range.offset, &mut whole);
+                return Ok(vec![whole.freeze()]);
+            }
         }
-        let (mut found, mut rest) = (Vec::new(), ByteRange::new(offset, len.into()));
+        let (mut found, mut rest) = (Vec::new(), range);
         let (mut stale, mut recalls, mut retry_budget, mut reads_through) = (0, 0, None, false);
         loop {
-            match self.read_stored(&file, rest, reads_through).await? {
+            let view = match view.take() {
+                Some(view) => view,
+                None => self.view(file, rest).await?,
+            };
+            match self.read_stored(file, view, rest, reads_through).await? {
                 Stored::Read { pieces, next } => {
                     found.extend(pieces);
                     let Some(next) = next else { return Ok(found) };
@@ -99,7 +105,7 @@ impl Reader {
                         self.pause_reading(&mut retry_budget, "the file's data keeps being moved").await?;
                         range
                     };
-                    reads_through = !Box::pin(self.recall_for_read(&file, range, fetched)).await?;
+                    reads_through = !Box::pin(self.recall_for_read(file, range, fetched)).await?;
                     file.lock().reads_through = reads_through;
                 }
                 Stored::Old => {
@@ -117,6 +123,13 @@ impl Reader {
     async fn pause_reading(&self, retry_budget: &mut Option<RetryBudget>, reason: &str) -> Result<(), ClientError> {
         let retry_budget = retry_budget.get_or_insert_with(|| RetryBudget::new(self.shards.cluster.options().timeout));
         retry_budget.pause(reason).await
+    }
+
+    /// The view of a file that has no buffered data and whose extents are cached, which takes one lock.
+    fn clean_view(&self, file: &File, range: ByteRange) -> Option<View> {
+        let mut state = file.lock();
+        let known = state.is_clean().then(|| self.fetcher.extents_in(file.ino, &mut state, range))??;
+        Some(View { unstored: WriteBuffer::default(), size: known.attr.size, known })
     }
 
     /// Takes the extents and the buffers of one moment. Those of different moments can have a hole between them that the
@@ -154,11 +167,11 @@ impl Reader {
     async fn read_stored(
         &self,
         file: &Arc<File>,
+        View { unstored, known, size }: View,
         range: ByteRange,
         reads_through: bool,
     ) -> Result<Stored, ClientError> {
         let offset = range.offset;
-        let View { unstored, known, size } = self.view(file, range).await?;
         let all = ByteRange::between(offset, size.min(range.end()));
         // A fragmented file may have more extents in the range than fit into one reply.
         let told = known.range.end();

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use forebay_net::{Handler, PeerInfo};
-use forebay_types::{Attr, LifetimeClass, ObjectRef, ShardId, TierId};
+use forebay_types::{Attr, InodeId, LifetimeClass, ObjectRef, ShardId, TierId};
 use forebay_wire::frame::Service;
 use forebay_wire::meta::{MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, ReadOp};
 use forebay_wire::tier::{Progress, TaskState, TierReply, TierRequest};

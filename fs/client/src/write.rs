@@ -179,6 +179,9 @@ impl Filesystem {
     /// Handles `close` of a written file. Calls [`Self::flush`] unless the file qualifies for write-back after close,
     /// which starts at [`Self::release`]. Reports an earlier loss, once.
     pub async fn close(&self, ino: InodeId) -> Result<(), ClientError> {
+        if self.files.find(ino).is_none_or(|file| file.lock().is_settled()) {
+            return Ok(());
+        }
         self.until_merged(ino).await;
         if !self.write_back.may_write_after_close(ino) {
             return self.flush(ino).await;

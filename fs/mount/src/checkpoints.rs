@@ -6,9 +6,9 @@
 mod writers;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use forebay_cache::{SparseGuard, SparseMutex, Table};
 use forebay_client::{ClientError, Filesystem, unless_gone};
 use forebay_direct::Record;
 use forebay_fuse::abi::Handle;
@@ -68,24 +68,25 @@ struct State {
     files: HashMap<u64, OpenFile>,
 }
 
+impl Table for State {
+    fn is_empty(&self) -> bool {
+        self.jobs.is_empty() && self.files.is_empty()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoints {
-    state: Mutex<State>,
-    /// Whether any directory may be watched, so that writes take no lock otherwise.
-    is_watching: AtomicBool,
+    state: SparseMutex<State>,
     writers: Arc<Writers>,
 }
 
 impl Checkpoints {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> SparseGuard<'_, State> {
+        self.state.lock()
     }
 
     fn jobs_of(&self, uid: u32) -> Vec<Arc<Watched>> {
-        if !self.is_watching.load(Ordering::Relaxed) {
-            return Vec::new();
-        }
-        self.state().jobs.iter().filter_map(Weak::upgrade).filter(|job| job.uid == uid).collect()
+        self.state.if_used(|state| state.jobs.iter().filter_map(Weak::upgrade).filter(|job| job.uid == uid).collect())
     }
 
     fn writer(&self, handle: Handle) -> Option<(u32, u32)> {
@@ -99,7 +100,6 @@ impl Checkpoints {
         let (watched, mut state) = (Arc::new(Watched { uid, paths }), self.state());
         state.jobs.retain(|job| job.strong_count() > 0);
         state.jobs.extend((!below.is_empty()).then(|| Arc::downgrade(&watched)));
-        self.is_watching.store(!state.jobs.is_empty(), Ordering::Relaxed);
         watched
     }
 
@@ -175,8 +175,8 @@ impl Checkpoints {
 
     /// Call it after the last close, while the shard still has the file as open.
     pub async fn release(&self, fs: &Filesystem, (ino, handle): (InodeId, Handle), flags: i32, has_flock: bool) {
-        let Some(OpenFile { writer, affected: jobs, note: _until_marked, .. }) = self.state().files.remove(&handle.0)
-        else {
+        let file = self.state.if_used(|state| state.files.remove(&handle.0));
+        let Some(OpenFile { writer, affected: jobs, note: _until_marked, .. }) = file else {
             return;
         };
         // A log is valid at any length, and a lock file needs no contents.

@@ -4,9 +4,10 @@
 //! and an event names the node, the jobs and the paths.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use forebay_cache::{SparseGuard, SparseMutex};
 use forebay_client::{ClientError, Filesystem, Loss};
 use forebay_control::node::PathReport;
 use forebay_direct::Record;
@@ -65,14 +66,14 @@ type Job = (u32, u32);
 /// The errors of the attached jobs.
 #[derive(Debug, Default)]
 pub(crate) struct JobErrors {
-    by_job: Mutex<HashMap<Job, Weak<ErrorsOfJob>>>,
+    by_job: SparseMutex<HashMap<Job, Weak<ErrorsOfJob>>>,
     /// The number of losses that have not been assigned to jobs yet.
     unassigned: watch::Sender<usize>,
 }
 
 impl JobErrors {
-    fn attached(&self) -> MutexGuard<'_, HashMap<Job, Weak<ErrorsOfJob>>> {
-        let mut all = self.by_job.lock().unwrap_or_else(PoisonError::into_inner);
+    fn attached(&self) -> SparseGuard<'_, HashMap<Job, Weak<ErrorsOfJob>>> {
+        let mut all = self.by_job.lock();
         all.retain(|_, watched| watched.strong_count() > 0);
         all
     }
@@ -99,13 +100,9 @@ impl JobErrors {
     /// Waits until the stager can see the errors of a user's jobs, so that a copy of what they write next is not delivered.
     pub async fn until_errors_are_reported(&self, uid: u32) {
         let is_pending = |errors: &Arc<ErrorsOfJob>| !errors.report.is_closed() && errors.report.borrow().is_some();
-        let pending: Vec<_> = self
-            .attached()
-            .iter()
-            .filter(|(job, _)| job.1 == uid)
-            .filter_map(|(_, it)| it.upgrade())
-            .filter(is_pending)
-            .collect();
+        let pending: Vec<_> = self.by_job.if_used(|all| {
+            all.iter().filter(|(job, _)| job.1 == uid).filter_map(|(_, it)| it.upgrade()).filter(is_pending).collect()
+        });
         if !pending.is_empty() {
             let reported = futures::future::join_all(pending.iter().map(|errors| errors.report.closed()));
             let _ = Box::pin(tokio::time::timeout(REPORT_WAIT, reported)).await;

@@ -2,10 +2,10 @@
 //! kernel's requests.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use forebay_cache::ByInode;
+use forebay_cache::{ByInode, SparseMutex};
 use forebay_fuse::abi::{NodeId, Opcode, Reply};
 use forebay_fuse::{Context, Errno};
 use forebay_types::InodeId;
@@ -62,7 +62,7 @@ pub struct Traffic {
     /// The counts by job and user. It stays unset with `accounting=off`.
     pub accounting: OnceLock<Arc<Accounting>>,
     /// For each file, the bytes that the kernel is expected to read for no application, and until when.
-    fills: ByInode<Mutex<Fills>>,
+    fills: ByInode<SparseMutex<Fills>>,
     pub(crate) main_requests: RequestCounts,
     pub(crate) dataset_requests: RequestCounts,
     /// What has gone wrong in the attached jobs.
@@ -71,13 +71,9 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    fn fills(&self, node: NodeId) -> MutexGuard<'_, Fills> {
-        self.fills.lock(InodeId(node.0))
-    }
-
     /// Records that the kernel is about to read bytes of a file only to cache them, so that they do not count.
     pub(crate) fn expect_fill(&self, path: DataPath, node: NodeId, bytes: u64) {
-        let (mut fills, now) = (self.fills(node), Instant::now());
+        let (mut fills, now) = (self.fills.lock(InodeId(node.0)), Instant::now());
         if fills.len() >= FILLED_FILES {
             fills.clear();
         }
@@ -87,13 +83,14 @@ impl Traffic {
 
     /// Whether a read of `bytes` is an expected fill. The kernel rounds those out to pages.
     fn is_fill(&self, path: DataPath, node: NodeId, bytes: u64) -> bool {
-        let mut fills = self.fills(node);
-        let Some((left, until)) = fills.remove(&(path, node.0)) else { return false };
-        let is_expected = Instant::now() < until;
-        if is_expected && left > bytes {
-            fills.insert((path, node.0), (left - bytes, until));
-        }
-        is_expected && left >= bytes / 2
+        self.fills.of(InodeId(node.0)).if_used(|fills| {
+            let Some((left, until)) = fills.remove(&(path, node.0)) else { return false };
+            let is_expected = Instant::now() < until;
+            if is_expected && left > bytes {
+                fills.insert((path, node.0), (left - bytes, until));
+            }
+            is_expected && left >= bytes / 2
+        })
     }
 
     /// Counts a FUSE request whose reply has not been sent yet, so that its caller still exists.

@@ -18,6 +18,12 @@ pub struct PartitionMap {
     homes: FxHashMap<InodeId, InodeId>,
 }
 
+impl crate::Table for PartitionMap {
+    fn is_empty(&self) -> bool {
+        self.layouts.is_empty()
+    }
+}
+
 /// Whether a name is a real entry, not `.` or `..`.
 fn is_plain(name: &[u8]) -> bool {
     name != b"." && name != b".."

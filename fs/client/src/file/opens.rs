@@ -3,6 +3,7 @@
 //! `Open` and `Close` of one inode never overtake each other.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -32,7 +33,8 @@ const CLOSE_ACK_WAIT: Duration = Duration::from_millis(500);
 /// The open file table, shared between tasks.
 pub(crate) struct Opens {
     core: Mutex<forebay_cache::Opens>,
-    registrations: Mutex<BTreeMap<ShardId, u64>>,
+    /// By shard.
+    registrations: Box<[AtomicU64]>,
     lanes: Vec<tokio::sync::Mutex<()>>,
     /// Signals that there are too many deferred closes.
     crowded: Notify,
@@ -46,7 +48,7 @@ impl Default for Opens {
         let lanes = (0..LANES).map(|_| tokio::sync::Mutex::default()).collect();
         Self {
             core: Mutex::default(),
-            registrations: Mutex::default(),
+            registrations: crate::leases::by_shard(),
             lanes,
             crowded: Notify::new(),
             batched: Notify::new(),
@@ -75,18 +77,24 @@ impl Opens {
         self.lock().tell(ino);
     }
 
+    /// After a close may have been deferred, wakes the background task that has to send it soon, if any.
+    pub fn note_deferred_close(&self, table: &forebay_cache::Opens) {
+        if table.is_over_limit() {
+            self.crowded.notify_one();
+        }
+        if table.has_batch() {
+            self.batched.notify_one();
+        }
+    }
+
     /// The number of registrations that the session has started with a shard's leaders.
     pub fn registrations(&self, shard: ShardId) -> u64 {
-        self.lock_registrations().get(&shard).copied().unwrap_or(0)
+        self.registrations[usize::from(shard.0)].load(SeqCst)
     }
 
     /// Counts the start of a registration.
     pub fn begin_registration(&self, shard: ShardId) {
-        *self.lock_registrations().entry(shard).or_default() += 1;
-    }
-
-    fn lock_registrations(&self) -> MutexGuard<'_, BTreeMap<ShardId, u64>> {
-        self.registrations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registrations[usize::from(shard.0)].fetch_add(1, SeqCst);
     }
 }
 
@@ -154,17 +162,6 @@ impl Shards {
         let is_named = || leases.attr(ino).is_some_and(|attr| attr.kind == FileKind::Regular && attr.nlink > 0);
         !leases.delegations.has_file(ino) && is_named()
     }
-
-    /// After a close was deferred, wakes the background task that has to send it soon, if any.
-    pub(crate) fn note_deferred_close(&self) {
-        let opens = self.opens.lock();
-        if opens.is_over_limit() {
-            self.opens.crowded.notify_one();
-        }
-        if opens.has_batch() {
-            self.opens.batched.notify_one();
-        }
-    }
 }
 
 impl Filesystem {
@@ -210,7 +207,7 @@ impl Filesystem {
         let _turn = opens.turn(ino).await;
         let is_known = opens.lock().open(ino, write);
         if is_known && self.shards.leases.may_skip_search_check(cred) && self.shards.may_defer_close(ino) {
-            self.opened(ino);
+            self.files.open(ino);
             let sequel = self.names.prefetcher.state.files.lock().used(ino);
             if let Some(sequel) = sequel {
                 self.names.prefetcher.open_next(sequel);
@@ -229,7 +226,7 @@ impl Filesystem {
                 return Err(error);
             }
         };
-        self.opened(ino);
+        self.files.open(ino);
         self.fetcher.learn_extents(ino, 0, reply);
         // Opening a delegated file needs no RPC, so it triggers no prefetch.
         let next = if read && !write && self.shards.may_defer_close(ino) {
@@ -246,12 +243,25 @@ impl Filesystem {
     /// Ends one [`Self::open`]. Dirty data is flushed first, or queued for write-back after close. Flush errors are
     /// meant to be reported by [`Self::close`], which the caller has called before.
     pub async fn release(&self, ino: InodeId) -> Result<(), ClientError> {
-        self.until_merged(ino).await;
-        self.note_update(ino);
-        let follows = self.write_back.may_write_after_close(ino);
-        let mut flushed = if follows { Ok(()) } else { self.write_back.settle(ino).await };
-        self.report_access(ino).await;
-        if let Some(file) = self.files.find(ino) {
+        let (shards, file) = (&self.shards, self.files.find(ino));
+        // Most files have nothing to flush, and then one lock is enough.
+        let settled = file.as_ref().map_or(Some(None), |file| {
+            let mut state = file.lock();
+            state.is_settled().then(|| {
+                state.closed();
+                shards.take_access(ino, &mut state)
+            })
+        });
+        let mut flushed = Ok(());
+        if let Some(read_at) = settled {
+            shards.queue_access(ino, read_at);
+        } else if let Some(file) = file {
+            file.until_merged().await;
+            let follows = self.write_back.may_write_after_close(ino);
+            if !follows {
+                flushed = self.write_back.flush_file(&file).await;
+            }
+            self.report_access(ino);
             let mut state = file.lock();
             state.closed();
             // Until the last release, an error stays for the writer: this may be a reader.
@@ -263,18 +273,22 @@ impl Filesystem {
                 self.write_back.queue_after_close(file);
             }
         }
-        let _turn = self.shards.opens.turn(ino).await;
-        let rest_from = self.shards.may_defer_close(ino).then(|| self.shards.leases.now());
-        let closed = self.shards.opens.lock().close(ino, rest_from);
+        let _turn = shards.opens.turn(ino).await;
+        let rest_from = shards.may_defer_close(ino).then(|| shards.leases.now());
+        let (opened_mtime, closed) = {
+            let mut table = shards.opens.lock();
+            let ended = (table.take_opened_mtime(ino), table.close(ino, rest_from));
+            shards.opens.note_deferred_close(&table);
+            ended
+        };
+        if let Some(mtime) = opened_mtime {
+            self.note_update(ino, mtime);
+        }
         if closed != CloseOutcome::StaysOpen {
             self.fetcher.end_read_ahead(ino);
         }
         match closed {
-            CloseOutcome::StaysOpen => flushed,
-            CloseOutcome::Deferred => {
-                self.shards.note_deferred_close();
-                flushed
-            }
+            CloseOutcome::StaysOpen | CloseOutcome::Deferred => flushed,
             CloseOutcome::Ends { told } => {
                 self.files.forget(ino);
                 flushed.and(self.shards.close(ino, told).await)

@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use forebay_types::{Cred, InodeId};
+use forebay_types::{Cred, InodeId, Timestamp};
 use forebay_wire::meta::{MutateOp, ReadOp};
 use futures::FutureExt;
 use tokio::sync::Notify;
@@ -91,8 +91,7 @@ impl Filesystem {
     }
 
     /// At a release, records whether a read-write open has changed the file.
-    pub(super) fn note_update(&self, ino: InodeId) {
-        let Some(opened) = self.shards.opens.lock().take_opened_mtime(ino) else { return };
+    pub(super) fn note_update(&self, ino: InodeId, opened: Timestamp) {
         let is_changed = self.seen(ino).is_none_or(|attr| attr.mtime != opened);
         self.shards.opens.lock().note_update(is_changed);
     }

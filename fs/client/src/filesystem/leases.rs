@@ -18,8 +18,11 @@ impl Filesystem {
     /// How long the caller may cache these attributes. Zero unless they match the client's cached version.
     pub fn attr_ttl(&self, attr: &Attr) -> Duration {
         let leases = &self.shards.leases;
-        if self.shards.leases.cached_merged_attr(attr.ino).is_none_or(|cached_attr| cached_attr.version != attr.version)
-        {
+        let Some((first, expiry)) = leases.attr_and_expiry(attr.ino) else { return Duration::ZERO };
+        if first.parts == 0 && first.version == attr.version {
+            return Duration::from_nanos(expiry.saturating_sub(leases.now()));
+        }
+        if leases.cached_merged_attr(attr.ino).is_none_or(|cached_attr| cached_attr.version != attr.version) {
             return Duration::ZERO;
         }
         let all = leases.parts.others(attr.ino).into_iter().chain([attr.ino]);

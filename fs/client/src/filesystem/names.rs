@@ -8,11 +8,6 @@ use super::Filesystem;
 use crate::ClientError;
 
 impl Filesystem {
-    /// [`Self::seen`] with an access time that may be old, which spares an open, leased file the node-wide locks.
-    pub fn attr_for_read(&self, ino: InodeId) -> Option<Attr> {
-        self.names.local.attr_for_read(ino)
-    }
-
     /// An inode's cached attributes with local changes applied. `None` if not cached, or for a split directory.
     pub fn seen(&self, ino: InodeId) -> Option<Attr> {
         self.names.local.seen(ino)

@@ -1,10 +1,11 @@
 //! The calls that read data.
 
 use std::fs::File;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use forebay_net::Destination;
-use forebay_types::{ByteRange, Cred, InodeId};
+use forebay_types::{Attr, ByteRange, Cred, InodeId};
 use forebay_wire::meta::ReadOp;
 use forebay_wire::stats::ReadCacheStatus;
 use futures::future::BoxFuture;
@@ -12,9 +13,42 @@ use futures::future::BoxFuture;
 use super::Filesystem;
 use crate::read::fetcher::{ahead, joined, window};
 use crate::read::node_cache::ReadCache;
-use crate::{ClientError, Prefetched};
+use crate::{ClientError, Prefetched, wall_clock};
+
+/// A file for the time of one read, whose steps then need not find it again.
+pub struct FileRead<'a> {
+    fs: &'a Filesystem,
+    file: Arc<crate::file::File>,
+}
+
+impl FileRead<'_> {
+    /// [`Filesystem::seen`] with an access time that may be old.
+    pub fn attr(&self) -> Option<Attr> {
+        self.fs.names.local.attr_of(&self.file).filter(|attr| attr.parts == 0)
+    }
+
+    /// [`Filesystem::reads`] and [`Filesystem::read_ahead_of`].
+    pub async fn announce(&self, handle: u64, range: ByteRange) -> Prefetched {
+        self.fs.fetcher.reads(handle, self.file.ino, range);
+        self.fs.fetcher.read_ahead_of(&self.file, range).await
+    }
+
+    /// See [`Filesystem::read_pieces`].
+    pub async fn pieces(&self, range: ByteRange) -> Result<Vec<Bytes>, ClientError> {
+        self.fs.reader.read_pieces(&self.file, range).await
+    }
+}
 
 impl Filesystem {
+    /// Begins a read. With `is_access`, the file counts as [accessed](Self::accessed).
+    pub fn begin_read(&self, ino: InodeId, is_access: bool) -> FileRead<'_> {
+        let file = self.files.get(ino);
+        if is_access {
+            file.lock().read_at = Some(wall_clock());
+        }
+        FileRead { fs: self, file }
+    }
+
     /// Reads up to `len` bytes from `offset` on; fewer only where the file ends.
     pub async fn read(&self, ino: InodeId, offset: u64, len: u32) -> Result<Bytes, ClientError> {
         self.read_pieces(ino, offset, len).await.map(joined)
@@ -38,7 +72,7 @@ impl Filesystem {
 
     /// [`Self::read`] that returns consecutive pieces instead of copying them together.
     pub async fn read_pieces(&self, ino: InodeId, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
-        self.reader.read_pieces(ino, offset, len).await
+        self.reader.read_pieces(&self.files.get(ino), ByteRange::new(offset, len.into())).await
     }
 
     /// Reads up to `len` bytes to `to`, and returns their number. After `None` the caller must use [`Self::read_pieces`].
@@ -60,7 +94,7 @@ impl Filesystem {
 
     /// Announces a read, and fetches ahead of it if it continues earlier ones. Hold the result until the read has ended.
     pub async fn read_ahead_of(&self, ino: InodeId, read: ByteRange) -> Prefetched {
-        self.fetcher.read_ahead_of(ino, read).await
+        self.fetcher.read_ahead_of(&self.files.get(ino), read).await
     }
 
     /// Records a read through `handle`, and starts prefetches if the reads are strided.

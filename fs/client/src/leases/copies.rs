@@ -12,8 +12,6 @@
 //!   used only at the version of these attributes, so they end with them.
 //! * Every use compares the expiry with the clock. A renewal only extends a lease, so it needs to raise nothing.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use forebay_types::{Attr, InodeId};
 
 use super::Leases;
@@ -27,38 +25,18 @@ struct Copied {
     valid_until: u64,
 }
 
-/// One file's copy. No other lock is taken while its lock is held.
+/// One file's copy. It is renewed under the file's lock, so no file may be waited for under the lock of either cache.
 #[derive(Default)]
-pub(crate) struct LeaseCopy(Mutex<Option<Copied>>);
-
-impl LeaseCopy {
-    fn lock(&self) -> MutexGuard<'_, Option<Copied>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+pub(crate) struct LeaseCopy(Option<Copied>);
 
 impl Leases {
     /// [`Self::attr`] through the inode's own `copy`, which is renewed if it is outdated.
-    pub fn attr_through(&self, ino: InodeId, copy: &LeaseCopy) -> Option<Attr> {
-        let copied = *copy.lock();
+    pub fn attr_through(&self, ino: InodeId, copy: &mut LeaseCopy) -> Option<Attr> {
         let generations = (self.generations.of(ino), self.delegations.generation());
-        if let Some(copied) = copied.filter(|it| it.generations == generations && self.now() < it.valid_until) {
-            return Some(copied.attr);
+        if copy.0.is_none_or(|it| it.generations != generations || it.valid_until <= self.now()) {
+            copy.0 = self.attr_and_expiry(ino).map(|(attr, valid_until)| Copied { attr, generations, valid_until });
         }
-        let (mirrored, is_gone) = self.delegations.look(|mirrors| (mirrors.attr(ino), mirrors.is_gone(ino)));
-        let (attr, valid_until) = {
-            let (core, now) = (self.lock(), self.now());
-            let attr = match mirrored {
-                Some(attr) => core.is_valid(ino.shard(), now).then_some(attr)?,
-                None if is_gone => return None,
-                // A short TTL ends before the shard's leases do, so it is not copied.
-                None if core.mode(ino, now).is_none() => return core.attr(ino, now).copied(),
-                None => *core.attr(ino, now)?,
-            };
-            (attr, now + core.valid_for(ino.shard(), now))
-        };
-        *copy.lock() = Some(Copied { attr, generations, valid_until });
-        Some(attr)
+        copy.0.map(|copied| copied.attr)
     }
 }
 

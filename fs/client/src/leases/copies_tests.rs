@@ -35,17 +35,17 @@ fn accept(core: &mut LeaseCache, grant: &Grant) {
 
 /// An exclusive lease on version 1 of the file, and its copy.
 fn leased(valid_until: u64) -> (Leases, LeaseCopy) {
-    let (leases, copy) = (Leases::default(), LeaseCopy::default());
+    let (leases, mut copy) = (Leases::default(), LeaseCopy::default());
     leases.lock().registered(FILE.shard(), 1, &[], valid_until);
     accept(&mut leases.lock(), &grant(1, LeaseMode::Exclusive));
-    assert_eq!(leases.attr_through(FILE, &copy).map(|attr| attr.version), Some(1));
+    assert_eq!(leases.attr_through(FILE, &mut copy).map(|attr| attr.version), Some(1));
     (leases, copy)
 }
 
 fn version_after<T>(change: impl FnOnce(&mut LeaseCache) -> T) -> Option<u64> {
-    let (leases, copy) = leased(u64::MAX);
+    let (leases, mut copy) = leased(u64::MAX);
     change(&mut leases.lock());
-    leases.attr_through(FILE, &copy).map(|attr| attr.version)
+    leases.attr_through(FILE, &mut copy).map(|attr| attr.version)
 }
 
 #[test]
@@ -62,14 +62,11 @@ fn copy_follows_every_change_of_its_lease() {
 fn copy_is_not_used_after_its_expiry_or_a_change_of_delegations() {
     let expiry = u64::MAX / 2;
     let (leases, copy) = leased(expiry);
-    let copied = copy.lock().unwrap();
+    let copied = copy.0.unwrap();
     assert_eq!(copied.valid_until, expiry);
     // Only the copy has this version, which shows where an answer comes from.
     let marked = Copied { attr: Attr { version: 9, ..copied.attr }, ..copied };
-    let version_with = |copied: Copied| {
-        *copy.lock() = Some(copied);
-        leases.attr_through(FILE, &copy).map(|attr| attr.version)
-    };
+    let version_with = |copied| leases.attr_through(FILE, &mut LeaseCopy(Some(copied))).map(|attr| attr.version);
     assert_eq!(version_with(marked), Some(9));
     assert_eq!(version_with(Copied { valid_until: leases.now(), ..marked }), Some(1));
     leases.delegations.forget_file(FILE);
@@ -107,16 +104,15 @@ impl Handler for Host {
 /// The calls that the mount makes for a READ.
 async fn read_as_the_mount(fs: &Filesystem) -> Option<Bytes> {
     assert!(!fs.has_lost_lock(FILE, 2));
-    fs.accessed(FILE);
+    let file = fs.begin_read(FILE, true);
     fs.until_merged(FILE).await;
-    fs.reads(2, FILE, WHOLE);
-    let _prefetched = fs.read_ahead_of(FILE, ByteRange::new(1, 1 << 20)).await;
-    let before = fs.attr_for_read(FILE)?;
+    let _prefetched = file.announce(2, ByteRange::new(1, 1 << 20)).await;
+    let before = file.attr()?;
     let mut data = Vec::<u8>::new();
     for offset in [0, 2, 4] {
-        data.extend_from_slice(&fs.read(FILE, offset, 2).await.ok()?);
+        data.extend(file.pieces(ByteRange::new(offset, 2)).await.ok()?.concat());
     }
-    (fs.cached_attr(FILE)?.version == before.version).then_some(Bytes::from(data))
+    (file.attr()?.version == before.version).then_some(Bytes::from(data))
 }
 
 #[tokio::test]
@@ -134,7 +130,7 @@ async fn leased_file_is_read_while_the_node_wide_locks_are_held() {
     // No other task runs from here on, so this copy stays current.
     let shards = &fs.shards;
     shards.leases.lock().renewed(FILE.shard(), 1, 0, u64::MAX);
-    assert!(fs.attr_for_read(FILE).is_some());
+    assert!(fs.begin_read(FILE, false).attr().is_some());
     let _held = (shards.leases.lock(), shards.locks.held(), shards.accesses.hold());
     let _held_for_data = (
         fs.fetcher.read_around.hold(),

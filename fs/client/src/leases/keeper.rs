@@ -45,7 +45,7 @@ impl LeaseKeeper {
             return None;
         }
         let owned = leases.delegations.owns(dir, name, target);
-        let life = owned.then(|| Duration::from_nanos(leases.lock().valid_for(dir.shard(), leases.now())))?;
+        let life = owned.then(|| Duration::from_nanos(leases.valid_for(dir.shard())))?;
         if life + RENEW_AFTER < USABLE_LEASE && leases.begin_renewal(dir.shard()) {
             tokio::spawn(self.clone().renew(dir.shard()));
         }

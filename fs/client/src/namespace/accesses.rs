@@ -8,15 +8,15 @@
 //! Such times are sent only if this client still holds a lease, which shows that no other client is working there.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use forebay_cache::{SparseGuard, SparseMutex, Table};
 use forebay_types::{Cred, InodeId, ShardId, Timestamp, limits};
 use forebay_wire::meta::MutateOp;
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 
-use crate::file::wall_clock;
+use crate::file::{FileState, wall_clock};
 use crate::filesystem::Filesystem;
 use crate::shard::Shards;
 
@@ -43,10 +43,16 @@ struct State {
     in_flight: FxHashMap<InodeId, Timestamp>,
 }
 
+impl Table for State {
+    fn is_empty(&self) -> bool {
+        self.kept.is_empty() && self.waiting.is_empty() && self.in_flight.is_empty()
+    }
+}
+
 /// Access times that have not reached their shards yet.
 #[derive(Default)]
 pub(crate) struct Accesses {
-    state: Mutex<State>,
+    state: SparseMutex<State>,
     /// Signals that `State::kept` has entries.
     kept: Notify,
     /// Signals that `State::kept` is approaching its limit.
@@ -66,8 +72,8 @@ fn note(times: &mut FxHashMap<InodeId, Timestamp>, ino: InodeId, at: Timestamp) 
 }
 
 impl Accesses {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> SparseGuard<'_, State> {
+        self.state.lock()
     }
 
     /// Keeps the lock until the result is dropped.
@@ -93,9 +99,10 @@ impl Accesses {
 
     /// Whether any kept times may have to be logged before a mutation.
     pub fn are_kept_for(&self, op: &MutateOp) -> bool {
-        let kept = &self.lock().kept;
-        !kept.is_empty()
-            && (matches!(op, MutateOp::Rename { .. }) || op.inodes().iter().any(|ino| kept.contains_key(ino)))
+        self.state.if_used(|State { kept, .. }| {
+            !kept.is_empty()
+                && (matches!(op, MutateOp::Rename { .. }) || op.inodes().iter().any(|ino| kept.contains_key(ino)))
+        })
     }
 
     /// Queues a file's kept time for its shard, because the file is no longer delegated.
@@ -132,8 +139,9 @@ impl Accesses {
 
     /// An inode's latest access time that its shard may not have yet.
     pub fn of(&self, ino: InodeId) -> Option<Timestamp> {
-        let state = self.lock();
-        [&state.kept, &state.waiting, &state.in_flight].into_iter().filter_map(|of| of.get(&ino)).max().copied()
+        self.state.if_used(|State { kept, waiting, in_flight, .. }| {
+            [kept, waiting, in_flight].into_iter().filter_map(|of| of.get(&ino).copied()).max()
+        })
     }
 
     fn take(&self) -> BTreeMap<ShardId, Vec<(InodeId, Timestamp)>> {
@@ -165,6 +173,21 @@ impl Accesses {
 }
 
 impl Shards {
+    /// The time of the file's last read, if it is unreported and would change the atime. Pass it to [`Self::queue_access`].
+    pub(crate) fn take_access(&self, ino: InodeId, state: &mut FileState) -> Option<Timestamp> {
+        let known = (state.read_at > state.read_reported).then(|| self.leases.attr_through(ino, &mut state.lease))?;
+        state.access_to_report(known.as_ref())
+    }
+
+    pub(crate) fn queue_access(&self, ino: InodeId, at: Option<Timestamp>) {
+        let Some(at) = at else { return };
+        if self.leases.delegations.has_file(ino) {
+            self.accesses.keep(ino, at);
+        } else {
+            self.accesses.add(ino, at);
+        }
+    }
+
     /// Logs the kept access times of the files that a mutation is about to change.
     pub(crate) async fn log_accesses_before(&self, op: &MutateOp) {
         let mut files = op.inodes();
@@ -204,6 +227,18 @@ impl Filesystem {
         }
     }
 
+    /// Whether a read of an open file would change its access time, or that is not known.
+    pub fn would_count_access(&self, ino: InodeId) -> bool {
+        let (Some(file), now) = (self.files.find(ino), wall_clock()) else { return true };
+        let mut state = file.lock();
+        let Some(mut attr) = self.shards.leases.attr_through(ino, &mut state.lease) else { return true };
+        let counts_on_shard = attr.access_counts(now);
+        // This node may have a read that it has yet to report.
+        state.overlay(&mut attr);
+        drop(state);
+        counts_on_shard && self.names.local.with_access(attr).access_counts(now)
+    }
+
     /// Records that an application listed a directory or read a symlink.
     pub fn record_access(&self, ino: InodeId) {
         let (shards, at) = (&self.shards, wall_clock());
@@ -215,16 +250,9 @@ impl Filesystem {
     }
 
     /// Queues the file's last read for its shard, if it is unreported and would change the atime.
-    pub async fn report_access(&self, ino: InodeId) {
-        let Some(file) = self.files.find(ino) else { return };
-        let known = self.shards.leases.attr(ino);
-        let at = file.lock().access_to_report(known.as_ref());
-        let Some(at) = at else { return };
-        if self.shards.leases.delegations.has_file(ino) {
-            self.shards.accesses.keep(ino, at);
-        } else {
-            self.shards.accesses.add(ino, at);
-        }
+    pub fn report_access(&self, ino: InodeId) {
+        let at = self.files.find(ino).and_then(|file| self.shards.take_access(ino, &mut file.lock()));
+        self.shards.queue_access(ino, at);
     }
 
     /// Sends all queued access times. Those that time out are queued again, and refused ones are dropped.

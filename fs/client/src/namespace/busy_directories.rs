@@ -6,9 +6,9 @@
 //! of the client's last create or of its last fetch, at most [`LAG`] ago, and the size is that of its last fetch.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use forebay_cache::SparseMutex;
 use forebay_types::{Attr, Cred, FileKind, InodeId, Timestamp};
 use forebay_wire::lease::permissions_of;
 use forebay_wire::meta::ReadOp;
@@ -51,13 +51,7 @@ impl Burst {
 #[derive(Default)]
 pub(crate) struct BusyDirectories {
     is_lazy: AtomicBool,
-    bursts: Mutex<FxHashMap<InodeId, Burst>>,
-}
-
-impl BusyDirectories {
-    fn lock(&self) -> MutexGuard<'_, FxHashMap<InodeId, Burst>> {
-        self.bursts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+    bursts: SparseMutex<FxHashMap<InodeId, Burst>>,
 }
 
 impl NamespaceReader {
@@ -72,7 +66,7 @@ impl NamespaceReader {
         if !self.shards.cluster.options().leases || self.shards.leases.cached_merged_attr(dir).is_some() {
             return false;
         }
-        let (mut bursts, now) = (self.busy.lock(), Instant::now());
+        let (mut bursts, now) = (self.busy.bursts.lock(), Instant::now());
         let before = bursts.remove(&dir).filter(|burst| began < burst.changed_at + RESUME_WITHIN);
         let continues = before.as_ref().is_some_and(|burst| began < burst.changed_at + LAG);
         if !continues && bursts.len() % SWEEP_AT == SWEEP_AT - 1 {
@@ -89,12 +83,11 @@ impl NamespaceReader {
 
     /// Records attributes that a caller is about to get, so that later answers are not older.
     pub fn note_shown(&self, attr: &Attr) {
-        if attr.kind == FileKind::Directory
-            && self.busy.is_lazy.load(Relaxed)
-            && let Some(burst) = self.busy.lock().get_mut(&attr.ino)
-            && let Some((_, known)) = burst.parts.get_mut(&attr.ino).filter(|(_, known)| known.version < attr.version)
-        {
-            *known = *attr;
+        if attr.kind == FileKind::Directory && self.busy.is_lazy.load(Relaxed) {
+            self.busy.bursts.if_used(|bursts| {
+                let (_, known) = bursts.get_mut(&attr.ino)?.parts.get_mut(&attr.ino)?;
+                (known.version < attr.version).then(|| *known = *attr)
+            });
         }
     }
 
@@ -104,7 +97,7 @@ impl NamespaceReader {
             return None;
         }
         let (dir, now) = (self.shards.leases.parts.home(part), Instant::now());
-        let known = self.busy.lock().get(&dir).filter(|burst| now < burst.changed_at + LAG)?.attr(part, now);
+        let known = self.busy.bursts.lock().get(&dir).filter(|burst| now < burst.changed_at + LAG)?.attr(part, now);
         let leased = self.shards.leases.attr(permissions_of(part));
         if let Some((known, _)) = known.zip(leased).filter(|(known, leased)| known.version >= leased.version) {
             return Some(Ok(known));
@@ -112,7 +105,7 @@ impl NamespaceReader {
         let root = Cred::ROOT;
         let fetch = self.shards.read(part.shard(), &root, ReadOp::Permissions { dir: part });
         let fetched = Box::pin(fetch).await.and_then(expect_attr);
-        if let (Ok(attr), Some(burst)) = (&fetched, self.busy.lock().get_mut(&dir))
+        if let (Ok(attr), Some(burst)) = (&fetched, self.busy.bursts.lock().get_mut(&dir))
             && burst.parts.get(&part).is_none_or(|(_, known)| known.version <= attr.version)
         {
             burst.parts.insert(part, (now, *attr));

@@ -9,7 +9,7 @@ use forebay_wire::meta::{DirEntry, MetaAnswer, MetaError, MetaReply, ReadOp};
 
 use super::is_plain;
 use crate::ClientError;
-use crate::file::Files;
+use crate::file::{File, Files};
 use crate::shard::Shards;
 
 /// Attributes and listings as this client shows them.
@@ -33,21 +33,18 @@ impl LocalView {
     /// [`Self::with_local_changes`] of the cached attributes, under the file's lock. Otherwise a write-back that finished in
     /// between would be missing from both.
     pub fn cached_with_local_changes(&self, ino: InodeId) -> Option<Attr> {
-        self.cached_with_file_state(ino).map(|attr| self.with_access(attr))
+        let attr = self.files.find(ino).map_or_else(|| self.shards.leases.attr(ino), |file| self.attr_of(&file));
+        attr.map(|attr| self.with_access(attr))
     }
 
-    fn cached_with_file_state(&self, ino: InodeId) -> Option<Attr> {
-        let Some(file) = self.files.find(ino) else { return self.shards.leases.attr(ino) };
-        let state = file.lock();
-        let mut attr = self.shards.leases.attr_through(ino, &file.lease)?;
+    /// The same with an access time that may be old, which spares a leased file the node-wide locks.
+    pub fn attr_of(&self, file: &File) -> Option<Attr> {
+        let mut state = file.lock();
+        let mut attr = self.shards.leases.attr_through(file.ino, &mut state.lease)?;
         if attr.kind == FileKind::Regular {
             state.overlay(&mut attr);
         }
         Some(attr)
-    }
-
-    pub fn attr_for_read(&self, ino: InodeId) -> Option<Attr> {
-        self.cached_with_file_state(ino).filter(|attr| attr.parts == 0)
     }
 
     pub fn with_access(&self, mut attr: Attr) -> Attr {

@@ -1,9 +1,9 @@
 //! Split directories: routes each operation to the partition that holds its name, and merges attributes and listings.
 //! [`forebay_cache::PartitionMap`] caches the layouts.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use forebay_cache::merge_attrs;
+use forebay_cache::{SparseMutex, merge_attrs};
 use forebay_meta::listing::{NextReads, Page, PartRead, Walk};
 use forebay_types::{Attr, Cred, Errno, InodeId};
 use forebay_wire::meta::{DirEntry, Layout, MetaAnswer, MetaError, MetaReply, ReadOp};
@@ -14,36 +14,32 @@ use crate::namespace::reader::NamespaceReader;
 
 /// The layouts of split directories, shared between tasks.
 #[derive(Default)]
-pub(crate) struct PartitionMap(Mutex<forebay_cache::PartitionMap>);
+pub(crate) struct PartitionMap(SparseMutex<forebay_cache::PartitionMap>);
 
 impl PartitionMap {
-    fn lock(&self) -> MutexGuard<'_, forebay_cache::PartitionMap> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A directory's layout, if it is known to be split.
     pub fn layout(&self, dir: InodeId) -> Option<Arc<Layout>> {
-        self.lock().layout(dir)
+        self.0.if_used(|map| map.layout(dir))
     }
 
     /// A directory's partitions, except the first.
     pub fn others(&self, dir: InodeId) -> Vec<InodeId> {
-        self.lock().others(dir)
+        self.0.if_used(|map| map.others(dir))
     }
 
     /// The partition that holds a name.
     pub fn place(&self, dir: InodeId, name: &[u8]) -> InodeId {
-        self.lock().place(dir, name)
+        self.0.if_used(|map| Some(map.place(dir, name))).unwrap_or(dir)
     }
 
     /// The directory that a partition belongs to. Any other inode maps to itself.
     pub fn home(&self, ino: InodeId) -> InodeId {
-        self.lock().home(ino)
+        self.0.if_used(|map| Some(map.home(ino))).unwrap_or(ino)
     }
 
     /// See [`forebay_cache::PartitionMap::is_being_split`].
     pub fn is_being_split(&self, dir: InodeId) -> bool {
-        self.lock().is_being_split(dir)
+        self.0.if_used(|map| map.is_being_split(dir))
     }
 }
 
@@ -62,7 +58,7 @@ impl NamespaceReader {
             self.shards.read_answer(dir.shard(), &Cred::ROOT, ReadOp::Layout { dir }).await?;
         match reply {
             MetaReply::Layout(layout) if layout.parts.first() == Some(&dir) => {
-                Ok(Some(self.shards.leases.parts.lock().learn(dir, *layout)))
+                Ok(Some(self.shards.leases.parts.0.lock().learn(dir, *layout)))
             }
             MetaReply::Done => Ok(None),
             MetaReply::Error(MetaError::Posix(errno)) => Err(errno.into()),

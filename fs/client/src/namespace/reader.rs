@@ -39,7 +39,9 @@ impl NamespaceReader {
 
     async fn lookup_in(&self, cred: &Cred, parent: InodeId, name: &[u8]) -> Result<Attr, ClientError> {
         let name = Bytes::copy_from_slice(name);
-        if self.shards.leases.may_skip_search_check(cred) {
+        // A delegated directory has all its entries in the mirror.
+        let is_delegated = self.shards.leases.delegations.has_directory(parent);
+        if !is_delegated && self.shards.leases.may_skip_search_check(cred) {
             match self.prefetcher.cached_or_prefetched_name(cred, parent, &name).await {
                 Some(Some((ino, kind))) => {
                     self.prefetcher.note_found(parent, &name, (ino, kind));
@@ -54,7 +56,7 @@ impl NamespaceReader {
             }
         }
         for _ in 0..LOOKUPS {
-            let reply = self.lookup_on_shard(cred, parent, &name).await?;
+            let reply = self.lookup_on_shard(cred, (parent, &name), is_delegated).await?;
             match self.entry(reply).await {
                 Err(ClientError::Posix(Errno::NoEntry)) => {}
                 found => return found.map(|entry| entry.attr),
@@ -64,7 +66,12 @@ impl NamespaceReader {
     }
 
     /// Looks up a name on the directory's shard and caches the result.
-    async fn lookup_on_shard(&self, cred: &Cred, parent: InodeId, name: &Bytes) -> Result<MetaReply, ClientError> {
+    async fn lookup_on_shard(
+        &self,
+        cred: &Cred,
+        (parent, name): (InodeId, &Bytes),
+        is_delegated: bool,
+    ) -> Result<MetaReply, ClientError> {
         let op = ReadOp::Lookup { parent, name: name.clone() };
         let MetaAnswer { reply, grants, .. } = self.shards.read_answer(parent.shard(), cred, op).await?;
         let dir = grants.iter().find(|grant| grant.attr.ino == parent).map(|grant| grant.attr.version);
@@ -76,7 +83,9 @@ impl NamespaceReader {
         if let (Some(version), Some(target), true) = (dir, target, is_plain(name)) {
             self.shards.leases.learn_names(parent, version, std::iter::once((name, target)), EntrySource::Used);
         }
-        self.shards.leases.lookup_hints().note(parent, name, target.flatten().map(|(ino, _)| ino));
+        if !is_delegated {
+            self.shards.leases.lookup_hints().note(parent, name, target.flatten().map(|(ino, _)| ino));
+        }
         if let Some(Some(found)) = target {
             self.prefetcher.note_found(parent, name, found);
             if let Some(version) = dir {

@@ -128,10 +128,10 @@ impl Prefetcher {
             let is_known = |ino: InodeId| opens.registrations(ino.shard()) == known;
             let refused =
                 core.end_prefetch(files.into_iter().map(|(ino, may)| (ino, may && is_known(ino))), leases.now());
+            opens.note_deferred_close(&core);
             // Take the sequence number under the lock, so that it precedes any later open.
             (refused, leases.next_attempt())
         };
-        self.shards.note_deferred_close();
         refused.iter().for_each(|ino| self.shards.files.forget(*ino));
         self.shards.clone().report_closed(refused, turn).await;
     }

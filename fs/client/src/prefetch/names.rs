@@ -21,7 +21,7 @@ impl Prefetcher {
     pub(crate) async fn cached_or_prefetched_name(&self, cred: &Cred, dir: InodeId, name: &[u8]) -> Option<Target> {
         let leases = &self.shards.leases;
         let mut cached = leases.name(dir, name);
-        // A contended directory has no lease, and a delegated one has all its entries here.
+        // A contended directory has no lease.
         if cached.is_none() && leases.mode(dir) == Some(LeaseMode::Shared) {
             Box::pin(self.list_for_lookups(cred, dir)).await;
             Box::pin(self.prefetch_names(cred, dir)).await;

@@ -8,10 +8,10 @@ mod blocks;
 mod readers;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use forebay_cache::{ByInode, STREAM_READ_BYTES};
+use forebay_cache::{ByInode, STREAM_READ_BYTES, SparseMutex};
 use forebay_tier::pieces::Gathered;
 use forebay_types::{ByteRange, Extent, InodeId, Location, ObjectRef, StripeRef, limits};
 use tokio::sync::Notify;
@@ -21,6 +21,7 @@ use self::blocks::Block;
 pub(crate) use self::blocks::{Blocks, Source};
 use self::readers::{Held, Readers};
 use crate::cluster::RetryBudget;
+use crate::file::File;
 use crate::read::around::{spans, stored_range};
 use crate::read::fetcher::Fetcher;
 use crate::stripe::Stripes;
@@ -62,11 +63,17 @@ struct Added {
 pub(crate) struct ReadAhead {
     /// How far ahead of one reader data is fetched.
     window_bytes: AtomicU64,
-    readers: ByInode<Mutex<Readers>>,
+    readers: ByInode<SparseMutex<Readers>>,
     /// When a read last looked for idle readers. No read waits for this lock.
     expired_at: Mutex<Option<Instant>>,
     /// Signals that there are readers or blocks.
     is_active: Notify,
+}
+
+impl forebay_cache::Table for Readers {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 impl ReadAhead {
@@ -75,7 +82,7 @@ impl ReadAhead {
         let Ok(mut expired_at) = self.expired_at.try_lock() else { return };
         if expired_at.is_none_or(|at| at.elapsed() >= EXPIRY_INTERVAL) {
             *expired_at = Some(Instant::now());
-            for mut readers in self.readers.parts().filter_map(|part| part.try_lock().ok()) {
+            for mut readers in self.readers.parts().filter_map(SparseMutex::try_lock) {
                 readers.expire(IDLE_WHEN_FULL, IDLE_WHEN_FULL);
             }
         }
@@ -86,7 +93,7 @@ impl ReadAhead {
     pub fn hold_all_but(&self, ino: InodeId) -> impl Sized {
         let own = self.readers.of(ino);
         let others = self.readers.parts().filter(|part| !std::ptr::eq(*part, own));
-        (self.expired_at.lock().unwrap(), Vec::from_iter(others.map(|part| part.lock().unwrap())))
+        (self.expired_at.lock().unwrap(), Vec::from_iter(others.map(SparseMutex::lock)))
     }
 }
 
@@ -95,19 +102,17 @@ impl Fetcher {
         self.read_ahead.window_bytes.store(bytes, Relaxed);
     }
 
-    pub async fn read_ahead_of(&self, ino: InodeId, read: ByteRange) -> Prefetched {
+    pub async fn read_ahead_of(&self, file: &Arc<File>, read: ByteRange) -> Prefetched {
         // Without a lease, the extents ahead would cost an RPC each time.
-        let Some(attr) = (read.len >= STREAM_READ_BYTES).then(|| self.shards.cached_attr(ino)).flatten() else {
-            return Prefetched::default();
-        };
+        let leased = || self.shards.leases.attr_through(file.ino, &mut file.lock().lease);
+        let Some(attr) = (read.len >= STREAM_READ_BYTES).then(leased).flatten() else { return Prefetched::default() };
         let extents = async |wanted| {
-            let file = self.files.get(ino);
-            let known = tokio::time::timeout(EXTENTS_PATIENCE, self.extents(&file, wanted)).await.ok()?.ok()?;
+            let known = tokio::time::timeout(EXTENTS_PATIENCE, self.extents(file, wanted)).await.ok()?.ok()?;
             // Other cold data is about to be recalled.
             let reads_through = file.lock().reads_through;
             Some(known.parts(wanted).filter(|part| reads_through || stored_range(part).is_some()).collect())
         };
-        Box::pin(self.prefetch((ino, attr.size), read, extents)).await
+        Box::pin(self.prefetch((file.ino, attr.size), read, extents)).await
     }
 
     /// [`Self::read_ahead_of`] for a file of `size` bytes, with a function that finds the clipped extents of a range.
@@ -228,9 +233,7 @@ impl Fetcher {
 
     /// Drops what was read ahead in a file that is no longer open.
     pub fn end_read_ahead(&self, ino: InodeId) {
-        if self.read_ahead.window_bytes.load(Relaxed) > 0 {
-            self.read_ahead.readers.lock(ino).0.remove(&(self.shards.fs, ino));
-        }
+        self.read_ahead.readers.of(ino).if_used(|readers| readers.0.remove(&(self.shards.fs, ino)));
     }
 
     /// Background task that frees the blocks of idle readers.
@@ -243,7 +246,7 @@ impl Fetcher {
                 tokio::time::sleep(IDLE).await;
                 is_active = false;
                 for part in self.read_ahead.readers.parts() {
-                    is_active |= part.lock().unwrap_or_else(PoisonError::into_inner).expire(IDLE, READER_IDLE);
+                    is_active |= part.if_used(|readers| readers.expire(IDLE, READER_IDLE));
                 }
                 is_active |= self.blocks.prune();
             }

@@ -15,7 +15,7 @@ use super::extent_cache::KnownExtents;
 use super::node_cache::ReadCache;
 use crate::ClientError;
 use crate::cluster::RetryBudget;
-use crate::file::{File, Files};
+use crate::file::{File, FileState, Files};
 use crate::shard::Shards;
 use crate::stripe::{ReadError, Stripes};
 
@@ -197,8 +197,12 @@ impl Fetcher {
 
     /// The cached extents, if the file's attributes are cached and have the same version.
     fn cached_extents(&self, file: &File, range: ByteRange) -> Option<KnownExtents> {
-        let version = self.shards.leases.attr_through(file.ino, &file.lease)?.version;
-        let state = file.lock();
+        self.extents_in(file.ino, &mut file.lock(), range)
+    }
+
+    /// [`Self::cached_extents`] under the file's lock.
+    pub fn extents_in(&self, ino: InodeId, state: &mut FileState, range: ByteRange) -> Option<KnownExtents> {
+        let version = self.shards.leases.attr_through(ino, &mut state.lease)?.version;
         state.known.find(version, range)
     }
 

@@ -5,10 +5,11 @@
 //! operations. A file that was only appended to joins the file that has its name, as if that had been there first.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use forebay_cache::{SparseGuard, SparseMutex};
 use forebay_direct::Record;
 use forebay_meta::conflict_name;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, limits};
@@ -38,7 +39,7 @@ struct DisplacedFile {
 /// The files that wait for [`finish`], each of which is held open.
 #[derive(Default)]
 pub(crate) struct DisplacedFiles {
-    waiting: Mutex<VecDeque<DisplacedFile>>,
+    waiting: SparseMutex<VecDeque<DisplacedFile>>,
     finishing: tokio::sync::Mutex<()>,
     added: Notify,
     /// How many have ended without their names since [`Self::take_error`].
@@ -46,12 +47,12 @@ pub(crate) struct DisplacedFiles {
 }
 
 impl DisplacedFiles {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<DisplacedFile>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> SparseGuard<'_, VecDeque<DisplacedFile>> {
+        self.waiting.lock()
     }
 
     pub fn count(&self) -> u64 {
-        self.lock().len() as u64
+        self.waiting.if_used(|files| files.len() as u64)
     }
 
     pub fn take_error(&self) -> Option<ClientError> {
@@ -104,6 +105,8 @@ impl Shards {
                     entry = Some((*new_parent, new_name.clone()));
                 }
                 _ if named.victim != Some(ino) => {}
+                // It removes another link.
+                MutateOp::Unlink { parent, name } if entry != Some((*parent, name.clone())) => {}
                 MutateOp::Rename { parent, name, how: RenameHow::Exchange, .. } => {
                     entry = Some((*parent, name.clone()))
                 }
@@ -161,7 +164,7 @@ async fn finish_all(fs: Filesystem) -> Result<(), ClientError> {
         fs.shards.log().send().await.or_else(only_timeout)?;
         fs.write_back.settle(file.ino).await.or_else(only_timeout)?;
         let found = Box::pin(give_name(&fs, &file)).await.or_else(|error| only_timeout(error).map(|()| None))?;
-        fs.opened(file.ino);
+        fs.files.open(file.ino);
         let _ = Box::pin(fs.release(file.ino)).await;
         if let Some(wanted) = &file.entry
             && found.as_ref() != Some(wanted)

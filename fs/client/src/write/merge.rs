@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use forebay_direct::Record;
@@ -186,7 +186,7 @@ impl Filesystem {
         {
             let merges = &mut file.lock().merges;
             if merges.is_empty() {
-                self.files.merging.lock().unwrap_or_else(PoisonError::into_inner).insert(ino);
+                self.files.merging.lock().insert(ino);
                 tokio::spawn(self.clone().merge_task(file.clone()));
             }
             merges.bytes += patch.after.len();
@@ -207,17 +207,17 @@ impl Filesystem {
 
     /// Whether pages from [`Self::merge_pages`] are still queued.
     pub fn is_merging(&self, ino: InodeId) -> bool {
-        self.files.find(ino).is_some_and(|file| !file.lock().merges.is_empty())
+        self.files.merging.if_used(|files| files.contains(&ino))
     }
 
     /// The files that [are merging](Self::is_merging).
     pub fn merging_files(&self) -> Vec<InodeId> {
-        self.files.merging.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
+        self.files.merging.lock().iter().copied().collect()
     }
 
     /// Waits until reads see the pages that [`Self::merge_pages`] has taken so far.
     pub async fn until_merged(&self, ino: InodeId) {
-        if let Some(file) = self.files.find(ino) {
+        if let Some(file) = self.is_merging(ino).then(|| self.files.find(ino)).flatten() {
             file.until_merged().await;
         }
     }
@@ -239,7 +239,7 @@ impl Filesystem {
             state.merges.finish(batch.len());
             file.merged.notify_waiters();
             if state.merges.is_empty() {
-                self.files.merging.lock().unwrap_or_else(PoisonError::into_inner).remove(&file.ino);
+                self.files.merging.lock().remove(&file.ino);
                 return;
             }
         }

@@ -16,124 +16,85 @@
 //! pages are invalidated.
 
 use std::ops::Range;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use forebay_cache::ByInode;
 use forebay_fuse::abi::Handle;
-use forebay_types::InodeId;
 use nix::libc::{O_ACCMODE, O_DIRECT, O_DSYNC, O_RDONLY, O_WRONLY};
-use rustc_hash::FxHashMap;
 
-use crate::fuse::kernel::lock;
 use crate::fuse::{appends, writes};
 
 const UNKNOWN: u64 = u64::MAX;
 
-/// A file that is open for writing with direct I/O.
+/// What the kernel and the mount's options allow.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Support {
+    /// Whether the kernel can map direct I/O descriptors (Linux 6.6). Otherwise no readable descriptor uses direct I/O.
+    pub may_be_mapped: bool,
+    pub has_streams: bool,
+}
+
+/// The descriptors of a file that write with direct I/O.
 #[derive(Default)]
-struct File {
-    writers: Vec<Handle>,
-    /// The kernel has no page from here on.
+pub(super) struct DirectIo {
+    pub writers: Vec<Handle>,
+    /// The kernel has no page from here on. It is 0 without writers.
     cached_end: u64,
 }
 
-/// The open descriptors that write with direct I/O.
-#[derive(Default)]
-pub(super) struct DirectIo {
-    files: ByInode<Mutex<FxHashMap<InodeId, File>>>,
-    may_be_mapped: AtomicBool,
-    has_streams: AtomicBool,
-}
-
 impl DirectIo {
-    /// Records that the kernel can map direct I/O descriptors (Linux 6.6). Otherwise no readable descriptor uses direct
-    /// I/O, and no stream.
-    pub fn allow_mapping(&self, has_streams: bool) {
-        self.may_be_mapped.store(true, Ordering::Relaxed);
-        self.has_streams.store(has_streams, Ordering::Relaxed);
-    }
-
     /// Records an `open` with these flags. Returns whether the descriptor uses direct I/O. If it does and writes at
     /// offsets, the open must have the kernel drop the file's pages.
-    pub fn open(&self, ino: InodeId, handle: Handle, flags: i32, has_readers: impl FnOnce() -> bool) -> bool {
-        let mut files = self.files.lock(ino);
-        let writers = files.get(&ino).map_or_default(|file| file.writers.as_slice());
+    pub fn open(&mut self, support: Support, handle: Handle, flags: i32, has_readers: impl FnOnce() -> bool) -> bool {
         let is_direct = match flags & O_ACCMODE {
             // A resent OPEN finds its handle.
-            _ if writers.contains(&handle) => return true,
-            access if access != O_WRONLY && !self.may_be_mapped.load(Ordering::Relaxed) => false,
+            _ if self.writers.contains(&handle) => return true,
+            access if access != O_WRONLY && !support.may_be_mapped => false,
             _ if appends(handle) => true,
             // It has no pages anyway, and the kernel then refreshes the size before an asynchronous read.
             _ if flags & O_DIRECT != 0 => false,
-            O_RDONLY => !writers.is_empty(),
+            O_RDONLY => !self.writers.is_empty(),
             // Through the page cache, the kernel syncs once for each call instead of each request.
-            O_WRONLY => self.has_streams.load(Ordering::Relaxed) && flags & O_DSYNC == 0 && !has_readers(),
-            _ => writers.iter().any(|writer| !appends(*writer)),
+            O_WRONLY => support.has_streams && flags & O_DSYNC == 0 && !has_readers(),
+            _ => self.writers.iter().any(|writer| !appends(*writer)),
         };
         if is_direct && writes(handle) {
-            let file = files.entry(ino).or_default();
-            file.writers.push(handle);
+            self.writers.push(handle);
             if appends(handle) {
-                file.cached_end = UNKNOWN;
+                self.cached_end = UNKNOWN;
             }
         }
         is_direct
     }
 
-    /// Whether the descriptor writes with direct I/O.
-    pub fn has(&self, ino: InodeId, handle: Handle) -> bool {
-        self.files.lock(ino).get(&ino).is_some_and(|file| file.writers.contains(&handle))
-    }
-
     /// Whether the file is written with direct I/O, and may have pages from `offset` on, which would lack such a write.
-    pub fn has_pages(&self, ino: InodeId, offset: u64) -> bool {
-        self.files.lock(ino).get(&ino).is_some_and(|file| offset < file.cached_end)
-    }
-
-    /// Whether any descriptor of the file writes with direct I/O.
-    pub fn has_writers(&self, ino: InodeId) -> bool {
-        self.files.lock(ino).contains_key(&ino)
+    pub fn has_pages(&self, offset: u64) -> bool {
+        offset < self.cached_end
     }
 
     /// Records that pages of the file up to `end` are about to be filled or have been written to.
-    pub fn paged(&self, ino: InodeId, end: u64) {
-        if let Some(file) = self.files.lock(ino).get_mut(&ino) {
-            file.cached_end = file.cached_end.max(end);
+    pub fn paged(&mut self, end: u64) {
+        if !self.writers.is_empty() {
+            self.cached_end = self.cached_end.max(end);
         }
     }
 
     /// Call after a direct write of `bytes`, which is `None` for an append. Returns what the caller must invalidate.
-    pub fn take_stale(&self, ino: InodeId, bytes: Option<Range<u64>>) -> Option<Range<u64>> {
-        let mut files = self.files.lock(ino);
-        let cached_end = &mut files.get_mut(&ino)?.cached_end;
+    pub fn take_stale(&mut self, bytes: Option<Range<u64>>) -> Option<Range<u64>> {
         match bytes {
-            Some(bytes) if *cached_end != UNKNOWN => (bytes.start < *cached_end).then_some(bytes),
-            _ => (std::mem::take(cached_end) > 0).then_some(0..u64::MAX),
+            Some(bytes) if self.cached_end != UNKNOWN => self.has_pages(bytes.start).then_some(bytes),
+            _ => (std::mem::take(&mut self.cached_end) > 0).then_some(0..u64::MAX),
         }
     }
 
-    pub fn save(&self) -> Vec<(InodeId, u64)> {
-        let mut saved = Vec::new();
-        for part in self.files.parts() {
-            saved.extend(lock(part).iter().flat_map(|(ino, file)| file.writers.iter().map(|writer| (*ino, writer.0))));
-        }
-        saved
+    /// Adds a writer that an earlier daemon has opened.
+    pub fn restore(&mut self, handle: Handle) {
+        self.writers.push(handle);
+        self.cached_end = UNKNOWN;
     }
 
-    pub fn restore(&self, handles: Vec<(InodeId, u64)>) {
-        for (ino, handle) in handles {
-            self.files.lock(ino).entry(ino).or_default().writers.push(Handle(handle));
-            self.paged(ino, UNKNOWN);
-        }
-    }
-
-    pub fn release(&self, ino: InodeId, handle: Handle) {
-        let mut files = self.files.lock(ino);
-        let Some(file) = files.get_mut(&ino) else { return };
-        file.writers.retain(|writer| *writer != handle);
-        if file.writers.is_empty() {
-            files.remove(&ino);
+    pub fn release(&mut self, handle: Handle) {
+        self.writers.retain(|writer| *writer != handle);
+        if self.writers.is_empty() {
+            *self = Self::default();
         }
     }
 }

@@ -6,8 +6,9 @@
 //!
 //! A pin lasts 2 s, and covers symlinks too. A removed directory is instead reported as empty, with no links.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use forebay_cache::SparseMutex;
 
 /// Time allowed from `ESTALE` to the repeated lookup, and from that lookup to the file's use.
 pub(super) const TIME: Duration = Duration::from_secs(2);
@@ -23,28 +24,27 @@ struct Try {
 
 /// The threads that are retrying.
 #[derive(Default)]
-pub(super) struct EstaleRetries(Mutex<Vec<Try>>);
+pub(super) struct EstaleRetries(SparseMutex<Vec<Try>>);
 
 impl EstaleRetries {
-    fn lock(&self) -> MutexGuard<'_, Vec<Try>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that a thread is getting `ESTALE`.
     pub fn begin(&self, thread: u32) {
-        let (mut all, now) = (self.lock(), Instant::now());
+        let (mut all, now) = (self.0.lock(), Instant::now());
         all.retain(|other| other.thread != thread && now < other.until);
         all.push(Try { thread, until: now + TIME, finds: 0 });
     }
 
     /// Whether the thread is retrying.
     pub fn has(&self, thread: u32) -> bool {
-        self.lock().iter().any(|known| known.thread == thread && Instant::now() < known.until)
+        self.0.if_used(|all| {
+            all.retain(|known| Instant::now() < known.until);
+            all.iter().any(|known| known.thread == thread)
+        })
     }
 
     /// Counts a file found by the thread, and ends its retry after `FINDS` of them.
     pub fn found(&self, thread: u32) {
-        self.lock().retain_mut(|known| {
+        self.0.lock().retain_mut(|known| {
             known.finds += u8::from(known.thread == thread);
             known.finds < FINDS
         });

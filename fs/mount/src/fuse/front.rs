@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_client::{ClientError, Filesystem, wall_clock};
+use forebay_client::{ClientError, Filesystem};
 use forebay_fuse::abi::codes::{init, opened};
 use forebay_fuse::abi::{
     Attr, Caller, CopyRequest, Entry, Handle, HeldLock, IoctlRequest, Listing, LockOwner, LockRequest, NodeId, Opened,
@@ -17,18 +17,19 @@ use forebay_fuse::session::{Notifier, Probe};
 use forebay_fuse::{Context, Errno};
 use forebay_types::{InodeId, limits};
 use forebay_wire::meta::{DirEntry, NewNode, RenameHow};
-use nix::libc::{FALLOC_FL_KEEP_SIZE, O_ACCMODE, O_APPEND, O_DSYNC, O_NOATIME};
+use nix::libc::{FALLOC_FL_KEEP_SIZE, O_DSYNC};
 use tokio::runtime::Handle as Runtime;
 
+use super::channel::open_files::{Caching, NewHandle};
+use super::direct_io::Support;
 use super::locks::{Listener, VISIT};
 use super::write_errors::Call;
 use crate::accounting::DataPath;
 use crate::fuse::convert::{self, OpenMode, inode, kernel_attr};
 use crate::fuse::kernel::NOT_SHORTER;
-use crate::fuse::{Channels, Ops, flush, handle_of, writes};
+use crate::fuse::{Channels, Ops, counts_as_access, flush, handle_of, may_read, writes};
 use crate::listing_order::ListingOrder;
 use crate::losses::LossReports;
-use crate::takeover::notes::{self, OpenHandle};
 use crate::{MountOptions, Passthrough, Traffic, umount};
 
 /// Unit of `statfs`, in bytes.
@@ -87,11 +88,11 @@ impl Front {
     /// Returns a callback that takes the notifier, the size probe and the negotiated INIT flags. Until it is called,
     /// all cache timeouts are zero.
     pub fn kernel_attacher(&self) -> impl FnOnce(Notifier, Arc<Probe>, u64) + use<> {
-        let (kernel, direct_io, has_streams) = (self.ops.kernel.clone(), self.ops.direct_io.clone(), self.has_streams);
+        let (kernel, has_streams) = (self.ops.kernel.clone(), self.has_streams);
         move |notifier, probe, negotiated| {
             kernel.attach_notifier(notifier, probe);
             if negotiated & init::DIRECT_IO_ALLOW_MMAP != 0 {
-                direct_io.allow_mapping(has_streams);
+                kernel.open_files.direct_support.get_or_init(|| Support { may_be_mapped: true, has_streams });
             }
         }
     }
@@ -105,11 +106,12 @@ impl Front {
     /// Builds an entry reply, and records which xattrs the inode lacks.
     fn entry(&self, at: &Context, dir: NodeId, name: &Bytes, attr: &forebay_types::Attr) -> Entry {
         self.ops.negative_xattr_cache.record_sent(attr);
+        let reply = self.ops.kernel.begin_reply(at);
         Entry {
             node: convert::node(attr.ino),
             generation: attr.generation,
-            entry_timeout: self.ops.kernel.entry_timeout_of(at, inode(dir), name, Some(attr)),
-            attr_timeout: self.ops.kernel.attr_timeout_of(at, attr),
+            entry_timeout: self.ops.kernel.entry_timeout_of(reply, inode(dir), name, Some(attr)),
+            attr_timeout: self.ops.kernel.attr_timeout_of(reply, attr),
             attr: kernel_attr(attr),
         }
     }
@@ -120,10 +122,11 @@ impl Front {
         let target = Some((entry.ino, entry.kind));
         let from_cache = || {
             let attr = self.ops.fs.seen(entry.ino).filter(|_| entry.name != "." && entry.name != "..")?;
-            let entry_timeout = self.ops.kernel.listed_entry_timeout(at, inode(dir), &entry.name, target);
-            (!entry_timeout.is_zero()).then_some((attr, entry_timeout))
+            let reply = self.ops.kernel.begin_reply(at);
+            let entry_timeout = self.ops.kernel.listed_entry_timeout(reply, inode(dir), &entry.name, target);
+            (!entry_timeout.is_zero()).then_some((attr, reply, entry_timeout))
         };
-        let Some((attr, entry_timeout)) = from_cache() else {
+        let Some((attr, reply, entry_timeout)) = from_cache() else {
             let attr = Attr { ino: convert::node(entry.ino).0, mode: convert::kind(entry.kind), ..Attr::default() };
             return Entry { attr, ..Entry::missing(Duration::ZERO) };
         };
@@ -132,7 +135,7 @@ impl Front {
             node: convert::node(attr.ino),
             generation: attr.generation,
             entry_timeout,
-            attr_timeout: self.ops.kernel.attr_timeout_of(at, &attr),
+            attr_timeout: self.ops.kernel.attr_timeout_of(reply, &attr),
             attr: kernel_attr(&attr),
         }
     }
@@ -140,53 +143,36 @@ impl Front {
     /// Returns `KEEP_CACHE` if the kernel may keep the file's pages on open, because stale ones have already been
     /// invalidated. Returns 0 if a read must update the access time, since page cache hits send no request.
     fn keeps(&self, ino: InodeId) -> u32 {
-        let (fs, counts) = (&self.ops.fs, |attr: forebay_types::Attr| attr.access_counts(wall_clock()));
-        match fs.cached_attr(ino) {
-            _ if self.ops.kernel.unknown_pages.may_have(ino) => 0,
-            // This node may have a read that it has yet to report.
-            Some(attr) if !counts(attr) || !fs.seen(ino).is_none_or(counts) => opened::KEEP_CACHE,
-            _ => 0,
-        }
+        let drops = self.ops.kernel.unknown_pages.may_have(ino) || self.ops.fs.would_count_access(ino);
+        if drops { 0 } else { opened::KEEP_CACHE }
     }
 
     /// Builds the reply to an `open` with these flags. `is_new` means that it created an empty file.
     fn opened(&self, at: &Context, ino: InodeId, flags: i32, is_new: bool) -> Opened {
         let (mode, handle) = (OpenMode::of(flags), handle_of(at.unique(), flags));
         let is_counted = self.is_open_already(at, handle);
-        let starts_mark = self.ops.open_files.open((ino, handle), flags, is_new);
-        self.ops.open_files.set_opener((ino, handle), at.caller().pid);
         let backing = self.passthrough.as_ref().and_then(|copies| copies.open(ino));
         if let Some(copies) = self.passthrough.as_ref().filter(|_| is_counted) {
             copies.release(ino);
         }
-        let has_readers = || self.ops.open_files.has_readers(ino);
-        let direct = backing.is_none() && self.ops.direct_io.open(ino, handle, flags, has_readers);
-        let (access, appends, by_copy) = (flags & O_ACCMODE, flags & O_APPEND != 0, backing.is_some());
-        let note =
-            notes::keep_open(ino, handle.0, OpenHandle { access, appends, is_direct: direct && mode.write, by_copy });
-        self.ops.open_files.replace_note((ino, handle), note);
+        let new = NewHandle { flags, is_new, thread: at.caller().pid, by_copy: backing.is_some() };
+        let Caching { is_direct, drops_pages } = self.ops.open_files.open((ino, handle), new);
         if let Some(backing) = backing {
             // With passthrough, no read will reach the daemon.
-            self.accessed(ino, flags);
+            if counts_as_access(flags) {
+                self.ops.fs.accessed(ino);
+            }
             return Opened { handle, flags: opened::PASSTHROUGH, backing };
         }
-        let starts_mark = starts_mark || (direct && mode.write && !appends);
-        let direct = if direct { opened::DIRECT_IO } else { 0 };
-        let drops_pages = (mode.read && mode.write && self.ops.mapped.opened(ino, handle)) || starts_mark || is_counted;
+        let direct = if is_direct { opened::DIRECT_IO } else { 0 };
+        let lacks_copies = mode.read && mode.write && self.ops.mapped.opened(ino, handle);
+        let drops_pages = drops_pages || lacks_copies || is_counted || is_new;
         Opened { handle, flags: if drops_pages { direct } else { self.keeps(ino) | direct }, backing: 0 }
     }
 
     /// Whether a killed daemon has opened the handle of a resent request.
     fn is_open_already(&self, at: &Context, handle: Handle) -> bool {
         at.is_resent() && self.ops.open_files.file_of(handle).is_some()
-    }
-
-    /// Records a read for the access time, unless the open flags say that it is no use, as those of a backup do. No
-    /// mount option disables this, because the purge and the tiering policy go by that time.
-    fn accessed(&self, ino: InodeId, flags: i32) {
-        if flags & O_NOATIME == 0 {
-            self.ops.fs.accessed(ino);
-        }
     }
 
     /// Like [`refuse`], for an inode that was looked up earlier. Applications replace files by renaming over them, so a
@@ -218,7 +204,7 @@ impl Front {
 
     fn attributes(&self, at: &Context, attr: &forebay_types::Attr) -> (Attr, Duration) {
         self.ops.negative_xattr_cache.record_sent(attr);
-        (kernel_attr(attr), self.ops.kernel.attr_timeout_of(at, attr))
+        (kernel_attr(attr), self.ops.kernel.attr_timeout_of(self.ops.kernel.begin_reply(at), attr))
     }
 }
 
@@ -267,7 +253,7 @@ impl forebay_fuse::Filesystem for Front {
                 // Negative entries can be cached too.
                 let missing = matches!(error, ClientError::Posix(forebay_types::Errno::NoEntry));
                 let life = if missing {
-                    self.ops.kernel.entry_timeout_of(at, inode(node), &name, None)
+                    self.ops.kernel.entry_timeout_of(self.ops.kernel.begin_reply(at), inode(node), &name, None)
                 } else {
                     Duration::ZERO
                 };
@@ -444,7 +430,6 @@ impl forebay_fuse::Filesystem for Front {
     async fn read(&self, at: &Context, node: NodeId, read: ReadRequest) -> Result<Vec<Bytes>, Errno> {
         let ino = inode(node);
         self.ops.check_lock(ino, read.handle).map_err(refuse(at))?;
-        self.accessed(ino, read.flags.cast_signed());
         let pieces = self.ops.read(at, ino, read).await.map_err(refuse(at))?;
         if let Some(copies) = &self.passthrough {
             copies.read(ino, pieces.iter().map(|piece| piece.len() as u64).sum());
@@ -492,7 +477,9 @@ impl forebay_fuse::Filesystem for Front {
         // RELEASE arrives after `close` returns, so anything that other nodes must see by then is sent now.
         let flush = pin!(async { if writes(handle) { self.ops.fs.close(inode(node)).await } else { Ok(()) } });
         let (unlocked, flushed) = tokio::join!(unlock, flush);
-        self.ops.fs.report_access(inode(node)).await;
+        if may_read(handle) {
+            self.ops.fs.report_access(inode(node));
+        }
         if let Err(error) = &flushed {
             Box::pin(self.traffic.jobs.note_failed_call((at.caller().pid, at.caller().uid), error.to_string())).await;
         } else if writes(handle) {
@@ -511,15 +498,16 @@ impl forebay_fuse::Filesystem for Front {
     ) -> Result<(), Errno> {
         let ino = inode(node);
         // A killed daemon may have released it.
-        let Some(_until_released) = self.ops.open_files.replace_note((ino, handle), None) else { return Ok(()) };
+        let Some(open) = self.ops.open_files.release((ino, handle)) else { return Ok(()) };
         let releasing = self.ops.begin_release(ino, handle);
         self.ops.kernel.unknown_pages.released(ino);
-        self.ops.direct_io.release(ino, handle);
-        self.ops.mapped.released(ino, handle);
+        if open.can_map {
+            self.ops.mapped.released(ino, handle);
+        }
         if let Some(copies) = &self.passthrough {
             copies.release(ino);
         }
-        if self.ops.open_files.release((ino, handle)) && writes(handle) {
+        if open.had_channel && writes(handle) {
             // A killed program can leave a write in its channel.
             self.ops.writes.until_done(ino, 0..u64::MAX).await;
         }

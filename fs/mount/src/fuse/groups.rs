@@ -7,6 +7,7 @@
 //! The threads of the kernel's NFS server do not show their caller's groups there, and let an owner open a file of any
 //! mode. So a mount with the option `export` tells the shards that the kernel's check is enough.
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
@@ -22,6 +23,11 @@ const MAX_CALLERS: usize = 4096;
 
 /// Whether this process's mount has the option `export`.
 static TRUSTS_KERNEL: AtomicBool = AtomicBool::new(false);
+
+thread_local! {
+    /// The entry that this thread has used last. A program's requests tend to follow each other, and then take no lock.
+    static LAST: RefCell<Option<(Caller, Instant, Vec<u32>)>> = const { RefCell::new(None) };
+}
 
 /// Leaves the checks of modes and ACLs to the kernel. Call before mounting.
 pub(crate) fn trust_kernel() {
@@ -56,9 +62,16 @@ impl GroupCache {
         if caller.uid == 0 || caller.pid == 0 {
             return Vec::new();
         }
+        LAST.with_borrow_mut(|last| {
+            last.take_if(|(of, since, _)| *of != caller || since.elapsed() >= TTL);
+            last.get_or_insert_with(|| self.entry(caller)).2.clone()
+        })
+    }
+
+    fn entry(&self, caller: Caller) -> (Caller, Instant, Vec<u32>) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, groups)) = known.get(&caller).filter(|(since, _)| since.elapsed() < TTL) {
-            return groups.clone();
+        if let Some((since, groups)) = known.get(&caller).filter(|(since, _)| since.elapsed() < TTL) {
+            return (caller, *since, groups.clone());
         }
         let status = std::fs::read_to_string(format!("/proc/{}/status", caller.pid)).unwrap_or_default();
         let groups = Cred::of_user(caller.uid, caller.gid, parse(&status)).groups;
@@ -66,7 +79,7 @@ impl GroupCache {
             known.clear();
         }
         known.insert(caller, (Instant::now(), groups.clone()));
-        groups
+        (caller, Instant::now(), groups)
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::collections::hash_map::Entry;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use forebay_cache::ByInode;
+use forebay_cache::{ByInode, SparseMutex};
 use forebay_types::InodeId;
 use rustc_hash::FxHashMap;
 use tokio::sync::Semaphore;
@@ -21,7 +21,7 @@ type ByFile = FxHashMap<InodeId, Vec<Arc<Work>>>;
 /// Ranges in flight, indexed by file: thousands of files can have some while their leases are released, and every
 /// request checks its own file.
 #[derive(Clone, Default)]
-pub(super) struct InflightRanges(Arc<ByInode<Mutex<ByFile>>>);
+pub(super) struct InflightRanges(Arc<ByInode<SparseMutex<ByFile>>>);
 
 /// Marks work as in flight until dropped.
 pub(super) struct InflightGuard(InflightRanges, Arc<Work>);
@@ -35,18 +35,19 @@ impl InflightRanges {
 
     /// Whether the file has any work in flight.
     pub fn has(&self, ino: InodeId) -> bool {
-        self.0.lock(ino).contains_key(&ino)
+        self.0.of(ino).if_used(|files| files.contains_key(&ino))
     }
 
     /// The files that have work in flight.
     pub fn files(&self) -> Vec<InodeId> {
-        self.0.parts().flat_map(|part| super::kernel::lock(part).keys().copied().collect::<Vec<_>>()).collect()
+        self.0.parts().flat_map(|part| part.lock().keys().copied().collect::<Vec<_>>()).collect()
     }
 
     /// Waits for the work already in flight that overlaps `bytes`.
     pub async fn until_done(&self, ino: InodeId, bytes: Range<u64>) {
         let meets = |work: &&Arc<Work>| work.bytes.start < bytes.end && bytes.start < work.bytes.end;
-        let begun: Vec<Arc<Work>> = self.0.lock(ino).get(&ino).into_iter().flatten().filter(meets).cloned().collect();
+        let begun: Vec<Arc<Work>> =
+            self.0.of(ino).if_used(|files| files.get(&ino).into_iter().flatten().filter(meets).cloned().collect());
         for work in begun {
             // The semaphore has no permits, so this returns only when it is closed.
             let _ = work.over.acquire().await;

@@ -10,6 +10,7 @@ use forebay_fuse::abi::{Caller, WriteRequest};
 use forebay_types::{Attr, ByteRange, Errno, InodeId};
 use forebay_wire::meta::SetAttr;
 
+use crate::fuse::channel::open_files::WriteStart;
 use crate::fuse::convert::OpenMode;
 use crate::fuse::kernel::pages::{InUse, Phase};
 use crate::fuse::{Ops, Outcome};
@@ -105,14 +106,12 @@ impl Ops {
     pub(super) async fn write(&self, at: &Context, ino: InodeId, write: WriteRequest) -> Outcome<()> {
         let (from_cache, thread) = (write.from_cache, at.caller().pid);
         let bytes = write.offset..write.offset + write.data.len() as u64;
-        self.open_files.cover(ino, bytes.end, !from_cache);
         let phase = if from_cache { Phase::WritingBack } else { Phase::Writing };
         let pages = Arc::new(self.kernel.pages.uses(ino, &bytes, phase));
         at.hold(pages.clone());
-        let (is_direct, flags) = (self.is_direct(ino, &write), write.flags.cast_signed());
-        if !is_direct {
-            self.direct_io.paged(ino, bytes.end);
-        }
+        let (under_way, flags) =
+            ((!from_cache).then(|| self.writes.begin(ino, bytes.clone())), write.flags.cast_signed());
+        let WriteStart { is_direct, has_pages, is_overtaken } = self.open_files.write(ino, &write, thread);
         if from_cache {
             return self.write_back(ino, write.offset, write.data).await;
         }
@@ -121,13 +120,10 @@ impl Ops {
         if is_cached && !drops_pages {
             self.mapped.written(ino, write.offset, &write.data);
         }
-        let under_way = self.writes.begin(ino, bytes.clone());
         // A `stat` must not show the new size while a mapping still has the old last page.
-        let _stale = (is_direct && self.direct_io.has_pages(ino, bytes.start))
-            .then(|| self.kernel.pages.pending_invalidation(ino));
+        let _stale = has_pages.then(|| self.kernel.pages.pending_invalidation(ino));
         self.kernel.sizes.writing(ino, thread, bytes.end);
-        let overtaken =
-            self.recent_page_reads.overtook(ino, &bytes, thread).then(|| self.kernel.pages.pending_invalidation(ino));
+        let overtaken = is_overtaken.then(|| self.kernel.pages.pending_invalidation(ino));
         // Without a lease, no invalidation would arrive when another node overwrites these pages.
         let is_leased =
             || self.fs.has_lease(ino) || self.fs.holds_range(ino, ByteRange::between(bytes.start, bytes.end));
@@ -145,9 +141,8 @@ impl Ops {
             Box::pin(self.kernel.pages.invalidate_range(ino, bytes.clone(), pending_invalidation)).await;
         }
         drop(under_way);
-        if is_direct
-            && let Some(stale) = self.direct_io.take_stale(ino, (flags & nix::libc::O_APPEND == 0).then_some(bytes))
-        {
+        let at_offset = (flags & nix::libc::O_APPEND == 0).then_some(bytes);
+        if is_direct && let Some(stale) = self.open_files.direct_io(ino, |direct| direct.take_stale(at_offset)) {
             let pages = &self.kernel.pages;
             Box::pin(pages.invalidate_range(ino, stale, pages.pending_invalidation(ino))).await;
         }
@@ -156,14 +151,15 @@ impl Ops {
 
     /// Whether a write comes from a descriptor with [direct I/O](super::direct_io).
     pub(super) fn is_direct(&self, ino: InodeId, write: &WriteRequest) -> bool {
-        !write.from_cache && self.direct_io.has(ino, write.handle)
+        !write.from_cache && self.open_files.direct_io(ino, |direct| direct.writers.contains(&write.handle))
     }
 
     /// Handles the kernel's write-back of mapped pages.
     async fn write_back(&self, ino: InodeId, offset: u64, data: Bytes) -> Outcome<()> {
         let (before, _updates_copies) = self.mapped.writing_back(ino, offset, &data);
         let let_go = self.killed.are_stuck();
-        let may_be_stale = self.kernel.pages.is_pending(ino) || self.direct_io.has_writers(ino);
+        let may_be_stale =
+            self.kernel.pages.is_pending(ino) || self.open_files.direct_io(ino, |direct| !direct.writers.is_empty());
         if self.fs.writes_behind(ino) && !self.fs.is_merging(ino) && !may_be_stale {
             // Neither another node nor direct I/O has changed the file since the kernel read these pages.
             self.fs.check_mapped_stores(ino)?;

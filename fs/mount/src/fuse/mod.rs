@@ -69,7 +69,6 @@ struct Ops {
     listings: directories::Listings,
     groups: groups::GroupCache,
     negative_xattr_cache: negative_xattr_cache::NegativeXattrCache,
-    direct_io: Arc<direct_io::DirectIo>,
     killed: killed::Killed,
     estale_retry: estale_retry::EstaleRetries,
     kernel: Arc<kernel::Kernel>,
@@ -77,7 +76,6 @@ struct Ops {
     /// Applications' writes and truncations in flight. The kernel has already copied the data into its pages, so a page
     /// that it drops and rereads meanwhile must include the write.
     writes: inflight_ranges::InflightRanges,
-    recent_page_reads: recent_page_reads::RecentPageReads,
     open_files: Arc<channel::open_files::OpenFiles>,
     write_errors: write_errors::WriteErrors,
     completed: resent::Completed,
@@ -99,11 +97,9 @@ impl Ops {
             listings: directories::Listings::default(),
             groups: groups::GroupCache::default(),
             negative_xattr_cache: negative_xattr_cache::NegativeXattrCache::default(),
-            direct_io: Arc::default(),
             killed: killed::Killed::default(),
             estale_retry: estale_retry::EstaleRetries::default(),
             writes: inflight_ranges::InflightRanges::default(),
-            recent_page_reads: recent_page_reads::RecentPageReads::default(),
             write_errors: write_errors::WriteErrors::default(),
             completed: resent::Completed::default(),
             locks: locks::Locks::default(),
@@ -121,13 +117,16 @@ impl Ops {
 const AT_OFFSETS: u64 = 1 << 62;
 /// The bit of a handle through which the kernel runs its file.
 const RUNS: u64 = 1 << 61;
+/// The bit of a handle that cannot read. No handle that 0.4.0 has opened has it.
+const WRITE_ONLY: u64 = 1 << 60;
 
 /// The handle that the request with this id opens with these flags. The lowest bit records whether it is writable.
 fn handle_of(request: u64, flags: i32) -> Handle {
     let is_writable = convert::OpenMode::of(flags).write;
     let at_offsets = if is_writable && flags & nix::libc::O_APPEND == 0 { AT_OFFSETS } else { 0 };
     let runs = if flags & convert::FMODE_EXEC != 0 { RUNS } else { 0 };
-    Handle(at_offsets | runs | request << 1 | u64::from(is_writable))
+    let write_only = if flags & nix::libc::O_ACCMODE == nix::libc::O_WRONLY { WRITE_ONLY } else { 0 };
+    Handle(at_offsets | runs | write_only | request << 1 | u64::from(is_writable))
 }
 
 /// Whether the handle was opened for appending. Also true for every writable handle that 0.4.0 has opened.
@@ -135,9 +134,19 @@ pub(crate) fn appends(handle: Handle) -> bool {
     writes(handle) && handle.0 & AT_OFFSETS == 0
 }
 
+fn may_read(handle: Handle) -> bool {
+    handle.0 & WRITE_ONLY == 0
+}
+
 /// Whether the handle is open for writing.
 fn writes(handle: Handle) -> bool {
     handle.0 & 1 != 0
+}
+
+/// Whether reads with these open flags set the access time, which those of a backup do not. No mount option disables it,
+/// because the purge and the tiering policy go by that time.
+fn counts_as_access(flags: i32) -> bool {
+    flags & nix::libc::O_NOATIME == 0
 }
 
 /// Result of an operation.

@@ -2,6 +2,7 @@
 //! knows that the file ends there, and has no data beyond the kernel's size.
 
 use bytes::Bytes;
+use forebay_client::FileRead;
 use forebay_fuse::Context;
 use forebay_fuse::abi::ReadRequest;
 use forebay_types::{ByteRange, InodeId};
@@ -15,20 +16,17 @@ const TRIES: u32 = 64;
 
 impl Ops {
     pub(super) async fn read(&self, at: &Context, ino: InodeId, read: ReadRequest) -> Outcome<Vec<Bytes>> {
-        let ReadRequest { handle, offset, size, lock_owner, .. } = read;
+        let ReadRequest { handle, offset, size, lock_owner, flags, .. } = read;
         let (range, bytes) = (ByteRange::new(offset, size.into()), offset..offset + u64::from(size));
-        let pages = lock_owner.is_none().then(|| {
-            self.recent_page_reads.read(ino, bytes.clone(), at.caller().pid);
-            self.kernel.pages.uses(ino, &bytes, Phase::Waiting)
-        });
-        self.open_files.cover(ino, bytes.end, false);
-        let mut old_size = if pages.is_some() { self.size_if_behind(ino, range).await } else { None };
+        let file = self.fs.begin_read(ino, super::counts_as_access(flags.cast_signed()));
+        let pages = lock_owner.is_none().then(|| self.kernel.pages.uses(ino, &bytes, Phase::Waiting));
+        self.open_files.read(ino, bytes.clone(), pages.is_some().then(|| at.caller().pid));
+        let mut old_size = if pages.is_some() { self.size_if_behind(&file, ino, range).await } else { None };
         self.writes.until_done(ino, bytes).await;
         self.fs.until_merged(ino).await;
-        self.fs.reads(handle.0, ino, range);
-        let _prefetched = self.fs.read_ahead_of(ino, range).await;
-        let Some(pages) = pages else { return self.fs.read_pieces(ino, offset, size).await };
-        let pieces = match self.read_leased(&pages, ino, range, &mut old_size).await? {
+        let _prefetched = file.announce(handle.0, range).await;
+        let Some(pages) = pages else { return file.pieces(range).await };
+        let pieces = match self.read_leased((&pages, &file), ino, range, &mut old_size).await? {
             Some(pieces) => pieces,
             None => Box::pin(self.read_unleased(&pages, ino, range)).await?,
         };
@@ -41,8 +39,8 @@ impl Ops {
     }
 
     /// The kernel's size, if the file can have mapped stores and `range` may have data beyond that size.
-    async fn size_if_behind(&self, ino: InodeId, range: ByteRange) -> Option<u64> {
-        let end = || self.fs.attr_for_read(ino).map_or(range.end(), |attr| attr.size.min(range.end()));
+    async fn size_if_behind(&self, file: &FileRead<'_>, ino: InodeId, range: ByteRange) -> Option<u64> {
+        let end = || file.attr().map_or(range.end(), |attr| attr.size.min(range.end()));
         let is_wanted = self.mapped.has(ino) && self.kernel.sizes.may_end_before(ino, end());
         if is_wanted { self.kernel.cached_size(ino).await } else { None }
     }
@@ -51,7 +49,7 @@ impl Ops {
     /// [`Self::size_if_behind`].
     async fn read_leased(
         &self,
-        pages: &InUse,
+        (pages, file): (&InUse, &FileRead<'_>),
         ino: InodeId,
         range: ByteRange,
         old_size: &mut Option<u64>,
@@ -62,14 +60,18 @@ impl Ops {
                 break;
             }
             if old_size.is_none() {
-                *old_size = self.size_if_behind(ino, range).await;
+                *old_size = self.size_if_behind(file, ino, range).await;
             }
-            let must_ask = std::mem::take(&mut is_behind) || self.fs.attr_for_read(ino).is_none();
-            if must_ask && !Box::pin(self.fs.lease_to_keep(ino, range)).await? {
-                break;
+            let begin = || pages.begin_reading(|| file.attr());
+            let mut attr = if std::mem::take(&mut is_behind) { None } else { begin() };
+            if attr.is_none() {
+                if !Box::pin(self.fs.lease_to_keep(ino, range)).await? {
+                    break;
+                }
+                attr = begin();
             }
-            let Some(attr) = pages.begin_reading(|| self.fs.attr_for_read(ino)) else { continue };
-            self.direct_io.paged(ino, range.end());
+            let Some(attr) = attr else { continue };
+            self.open_files.direct_io(ino, |direct| direct.paged(range.end()));
             // The kernel zero-fills a short reply up to the size it has.
             if attr.size < range.end() && !self.kernel.shorten(&attr).await {
                 // The request that changes the size may be waiting for other nodes, and they for this lease.
@@ -80,13 +82,13 @@ impl Ops {
             if !attr.sealed {
                 self.lengthen(pages, ino, attr.size.min(range.end())).await?;
             }
-            let pieces = self.fs.read_pieces(ino, range.offset, range.len as u32).await?;
+            let pieces = file.pieces(range).await?;
             if end_of(range, &pieces) < attr.size.min(range.end()) {
                 // The file was truncated. The shard's reply can show that before the revocation reaches this client.
                 pages.end_reading(Phase::Waiting);
                 is_behind = true;
             } else if pages.end_reading(Phase::Answering) {
-                if self.fs.cached_attr(ino).is_some_and(|now| now.version != attr.version) {
+                if file.attr().is_some_and(|now| now.version != attr.version) {
                     pages.must_not_keep();
                 }
                 return Ok(Some(pieces));

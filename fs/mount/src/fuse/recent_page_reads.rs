@@ -9,13 +9,11 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use forebay_cache::ByInode;
 use forebay_types::InodeId;
 
-/// How many reads each part keeps, and for how long. They must outlast a writer's wait to be scheduled.
+/// How many reads each part of the table of open files keeps, and for how long. They must outlast a writer's wait to be scheduled.
 const MAX_ENTRIES: usize = 256;
 const TIME: Duration = Duration::from_secs(1);
 
@@ -28,11 +26,11 @@ struct Read {
 
 /// The most recent page reads, oldest first.
 #[derive(Default)]
-pub(super) struct RecentPageReads(ByInode<Mutex<VecDeque<Read>>>);
+pub(super) struct RecentPageReads(VecDeque<Read>);
 
 impl RecentPageReads {
-    pub fn read(&self, ino: InodeId, bytes: Range<u64>, thread: u32) {
-        let mut reads = self.0.lock(ino);
+    pub fn read(&mut self, ino: InodeId, bytes: Range<u64>, thread: u32) {
+        let reads = &mut self.0;
         if reads.len() == MAX_ENTRIES {
             reads.pop_front();
         }
@@ -41,9 +39,9 @@ impl RecentPageReads {
 
     /// Returns whether a write that has just arrived may be missing from the page cache. Also drops the file's recorded
     /// reads: the kernel serialises buffered writes to a file, so they cannot affect the next write.
-    pub fn overtook(&self, ino: InodeId, bytes: &Range<u64>, thread: u32) -> bool {
+    pub fn overtook(&mut self, ino: InodeId, bytes: &Range<u64>, thread: u32) -> bool {
         let (mut found, now) = (false, Instant::now());
-        self.0.lock(ino).retain(|read| {
+        self.0.retain(|read| {
             let counts = now < read.at + TIME;
             let meets = read.ino == ino && read.bytes.start < bytes.end && bytes.start < read.bytes.end;
             found |= counts && meets && read.thread != thread;

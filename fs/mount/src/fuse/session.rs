@@ -22,7 +22,7 @@ use crate::mounts::{self, MountEntry};
 use crate::restart::state::SavedMain;
 use crate::restart::{Descriptors, Inherited};
 use crate::snapshots::Router;
-use crate::takeover::notes::{self, OpenHandle};
+use crate::takeover::notes;
 use crate::{MountError, MountOptions, Passthrough, Traffic};
 
 /// The kernel's read-ahead, in KiB. It is also what a page fault fetches, so the client does the rest of the read-ahead.
@@ -188,10 +188,11 @@ impl FuseSession {
     /// may have pages.
     pub(crate) fn save(&self, descriptors: &mut Descriptors) -> io::Result<(SavedMain, Vec<InodeId>)> {
         let ops = &self.ops;
+        let (files, appenders) = ops.open_files.save();
         let saved = SavedMain {
             connection: self.connection.save(descriptors)?,
-            files: ops.open_files.save(),
-            appenders: ops.direct_io.save(),
+            files,
+            appenders,
             mapped: ops.mapped.save(),
             write_errors: ops.write_errors.save(),
             writers: self.traffic.checkpoints.save(),
@@ -221,17 +222,12 @@ impl FuseSession {
         }
         let session = Self::serve(fs, request, unserved)?;
         let ops = &session.ops;
-        let open = Vec::from_iter(saved.files.iter().flat_map(|file| file.handles.iter().map(|it| (file.ino, *it))));
         let by_copy = saved.passthrough.iter().flat_map(|it| &it.open).filter_map(|(ino, _, is)| is.then_some(*ino));
         let by_copy = std::collections::BTreeSet::from_iter(by_copy);
-        ops.open_files.restore(saved.files);
-        ops.direct_io.restore(saved.appenders);
-        for (ino, (number, access)) in open {
-            let (handle, by_copy) = (forebay_fuse::abi::Handle(number), by_copy.contains(&ino));
-            let is_direct = ops.direct_io.has(ino, handle);
-            let appends = is_direct && super::appends(handle);
-            let note = notes::keep_open(ino, number, OpenHandle { access, appends, is_direct, by_copy });
-            ops.open_files.replace_note((ino, handle), note);
+        let direct = std::collections::BTreeSet::from_iter(saved.appenders);
+        for file in saved.files {
+            let ino = file.ino;
+            ops.open_files.restore(file, by_copy.contains(&ino), |handle| direct.contains(&(ino, handle)));
             ops.kernel.shared(ino, None);
         }
         if saved.has_unknown_pages {

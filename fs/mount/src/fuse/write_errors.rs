@@ -6,9 +6,8 @@
 //! how `sync FILE` and nfsd ask.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use forebay_cache::{SparseMutex, Table};
 use forebay_client::{ClientError, Loss};
 use forebay_direct::Record;
 use forebay_fuse::Context;
@@ -49,19 +48,19 @@ impl Errors {
     }
 }
 
-#[derive(Default)]
-pub(super) struct WriteErrors {
-    errors: Mutex<Errors>,
-    /// Whether any open file has an error, so that writes take no lock otherwise.
-    has_handles: AtomicBool,
+impl Table for Errors {
+    /// Only open files' errors are searched for, by every write and close.
+    fn is_empty(&self) -> bool {
+        self.by_handle.is_empty()
+    }
 }
+
+#[derive(Default)]
+pub(super) struct WriteErrors(SparseMutex<Errors>);
 
 impl WriteErrors {
     fn with<T>(&self, work: impl FnOnce(&mut Errors) -> T) -> T {
-        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = work(&mut errors);
-        self.has_handles.store(!errors.by_handle.is_empty(), Ordering::Release);
-        result
+        work(&mut self.0.lock())
     }
 
     /// Records a loss for its file, its directory, and the handles that `writers` returns.
@@ -78,19 +77,17 @@ impl WriteErrors {
 
     /// Fails if a thread's call on an open file must report a loss.
     pub fn check(&self, handle: Handle, thread: u32, call: Call) -> Result<(), ClientError> {
-        if !self.has_handles.load(Ordering::Acquire) {
-            return Ok(());
-        }
-        self.with(|errors| {
-            let Some((error, told, _)) = errors.by_handle.get_mut(&handle.0) else { return Ok(()) };
+        let error = self.0.if_used(|errors| {
+            let (error, told, _) = errors.by_handle.get_mut(&handle.0)?;
             let process = process_of(thread);
             match (told.get(&process), call) {
-                (Some(Call::Sync), _) | (Some(_), Call::Write) => return Ok(()),
+                (Some(Call::Sync), _) | (Some(_), Call::Write) => return None,
                 (_, Call::Close) => {}
                 _ => drop(told.insert(process, call)),
             }
-            Err(error.clone())
-        })
+            Some(error.clone())
+        });
+        error.map_or(Ok(()), Err)
     }
 
     /// Takes the error that an inode keeps, unless `handle` has had its own.
@@ -125,6 +122,6 @@ impl WriteErrors {
 
     /// Forgets an open file.
     pub fn release(&self, handle: Handle) {
-        self.with(|errors| errors.by_handle.remove(&handle.0));
+        self.0.if_used(|errors| errors.by_handle.remove(&handle.0));
     }
 }

@@ -1,4 +1,5 @@
-//! The open files of the main mount, and which requests of a channel may bypass the kernel for them.
+//! The open files of the main mount. A request gets all that the mount knows of its file under one lock, including
+//! [direct I/O](crate::fuse::direct_io) and which requests of a channel may bypass the kernel.
 //!
 //! The rule for writes: *a bypassed write never touches a page that the kernel may hold.* The *mark* is the end of the
 //! highest page that a READ or WRITE has covered since the kernel last had no page of the file. That is when the file was
@@ -13,32 +14,35 @@
 //! runs again, so writes resume when that thread binds, or when a write has passed through the kernel. For this, bind
 //! can ask the library to send one page that way.
 
-use std::collections::hash_map::Entry;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 
+use forebay_cache::ByInode;
 use forebay_channel::control::ChannelId;
 use forebay_direct::Record;
-use forebay_fuse::abi::Handle;
+use forebay_fuse::abi::{Handle, WriteRequest};
 use forebay_types::InodeId;
 use nix::libc::{O_ACCMODE, O_APPEND, O_DSYNC, O_RDONLY, O_RDWR, O_WRONLY};
 use rustc_hash::FxHashMap;
 
 use super::Refusal;
+use crate::fuse::direct_io::{DirectIo, Support};
 use crate::fuse::inflight_ranges::{InflightGuard, InflightRanges};
 use crate::fuse::kernel::lock;
+use crate::fuse::recent_page_reads::RecentPageReads;
+use crate::fuse::{appends, writes};
 use crate::restart::state::SavedFile;
+use crate::takeover::notes;
 
-/// Every READ and WRITE takes one of these locks.
-const PARTS: usize = 16;
 /// Marks are kept after the last close, because programs create a file and open it again. A part of the table drops
 /// those of closed files after this many closes.
-const CLOSES_PER_SWEEP: usize = 1024;
+const CLOSES_PER_SWEEP: usize = 128;
 const INFINITE: u64 = u64::MAX;
 
 /// An open file description.
 pub(in crate::fuse) type OpenId = (InodeId, Handle);
 
+#[derive(Default)]
 struct OpenHandle {
     access: i32,
     channels: Vec<ChannelId>,
@@ -50,14 +54,16 @@ struct OpenHandle {
 }
 
 /// The kernel orders its own writes against truncation with the inode's lock, which bypassed writes do not take.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum Resize {
+    #[default]
     None,
     Running,
     /// The kernel sets its size and drops pages only when this thread runs again.
     Answered(u32),
 }
 
+#[derive(Default)]
 struct OpenFile {
     handles: FxHashMap<u64, OpenHandle>,
     writers: usize,
@@ -68,6 +74,7 @@ struct OpenFile {
     resize: Resize,
     /// The end of the farthest bypassed write since the file's size was last set.
     bypassed_end: u64,
+    direct_io: DirectIo,
 }
 
 impl OpenFile {
@@ -75,6 +82,47 @@ impl OpenFile {
     fn uncached_from(&self) -> u64 {
         if self.has_old_pages { INFINITE } else { self.mark }
     }
+
+    /// Records a READ or WRITE that ends at `end`.
+    fn cover(&mut self, end: u64, page_bytes: u64) {
+        self.mark = self.mark.max(end.checked_next_multiple_of(page_bytes).unwrap_or(INFINITE));
+    }
+}
+
+/// An `open` that has succeeded.
+#[derive(Clone, Copy, Default)]
+pub(in crate::fuse) struct NewHandle {
+    pub flags: i32,
+    /// Whether the file has just been created, so that it has no pages.
+    pub is_new: bool,
+    pub thread: u32,
+    /// Whether it uses passthrough.
+    pub by_copy: bool,
+}
+
+/// What the reply to an `open` must tell the kernel.
+pub(in crate::fuse) struct Caching {
+    pub is_direct: bool,
+    pub drops_pages: bool,
+}
+
+/// How a WRITE meets the kernel's pages.
+#[derive(Default)]
+pub(in crate::fuse) struct WriteStart {
+    pub is_direct: bool,
+    /// Whether it is direct, and pages from its offset on may be cached.
+    pub has_pages: bool,
+    /// Whether it may be missing from a [page that was just read](crate::fuse::recent_page_reads).
+    pub is_overtaken: bool,
+}
+
+/// A handle that is no longer open.
+pub(in crate::fuse) struct Released {
+    /// Whether a channel had it, whose last write may be in flight.
+    pub had_channel: bool,
+    pub can_map: bool,
+    /// Stays in the journal until the release has ended.
+    _note: Option<Record>,
 }
 
 /// Where the writes of a bound handle can bypass. See the fields of `forebay_channel::control::Binding`.
@@ -88,11 +136,13 @@ pub(in crate::fuse) struct WriteMark {
 struct Part {
     files: FxHashMap<InodeId, OpenFile>,
     closes: usize,
+    recent_reads: RecentPageReads,
 }
 
 /// A table of the files that are open, and of new files that were closed lately.
 pub(in crate::fuse) struct OpenFiles {
-    parts: [Mutex<Part>; PARTS],
+    parts: ByInode<Mutex<Part>>,
+    pub direct_support: OnceLock<Support>,
     page_bytes: u64,
 }
 
@@ -107,44 +157,38 @@ pub(in crate::fuse) struct Resizing<'a> {
 
 impl OpenFiles {
     pub fn new(page_bytes: u64) -> Self {
-        Self { parts: Default::default(), page_bytes }
+        Self { parts: ByInode::default(), direct_support: OnceLock::new(), page_bytes }
     }
 
     fn part(&self, ino: InodeId) -> MutexGuard<'_, Part> {
-        lock(&self.parts[ino.0 as usize % PARTS])
+        self.parts.lock(ino)
     }
 
-    /// Records a handle with the flags of its `open`. `is_new`: the file has just been created, so it has no pages.
-    /// Returns whether the open must have the kernel drop the file's pages.
-    pub fn open(&self, (ino, handle): OpenId, flags: i32, is_new: bool) -> bool {
-        let (mut part, access) = (self.part(ino), flags & O_ACCMODE);
+    /// Records a handle, also in the journal.
+    pub fn open(&self, (ino, handle): OpenId, NewHandle { flags, is_new, thread, by_copy }: NewHandle) -> Caching {
+        let (mut part, access, appends) = (self.part(ino), flags & O_ACCMODE, flags & O_APPEND != 0);
         let may_bypass = access != O_RDONLY && flags & (O_APPEND | O_DSYNC) == 0;
-        let file = part.files.entry(ino).or_insert_with(|| OpenFile {
-            handles: FxHashMap::default(),
-            writers: 0,
-            mark: if is_new || may_bypass { 0 } else { INFINITE },
-            has_old_pages: !is_new,
-            resize: Resize::None,
-            bypassed_end: 0,
-        });
+        let mark = if is_new || may_bypass { 0 } else { INFINITE };
+        let file =
+            part.files.entry(ino).or_insert_with(|| OpenFile { mark, has_old_pages: !is_new, ..OpenFile::default() });
         let drops_pages = may_bypass && file.has_old_pages && file.mark == 0;
+        let has_readers = || file.handles.values().any(|open| open.access != O_WRONLY);
+        let support = self.direct_support.get().copied().unwrap_or_default();
+        let is_direct = !by_copy && file.direct_io.open(support, handle, flags, has_readers);
+        let writes_directly = is_direct && writes(handle);
         // A resent OPEN finds its handle.
-        if let Entry::Vacant(new) = file.handles.entry(handle.0) {
-            new.insert(OpenHandle { access, channels: Vec::new(), drops_pages, note: None, opener: None });
+        let open = file.handles.entry(handle.0).or_insert_with(|| {
             file.writers += usize::from(access != O_RDONLY);
-        }
-        drops_pages
+            OpenHandle { access, drops_pages, ..OpenHandle::default() }
+        });
+        let note = notes::OpenHandle { access, appends, is_direct: writes_directly, by_copy };
+        (open.opener, open.note) = (Some(thread), notes::keep_open(ino, handle.0, note));
+        Caching { is_direct, drops_pages: drops_pages || (writes_directly && !appends) }
     }
 
-    /// Replaces the journal's record of a handle. Returns the earlier one, or `None` if the handle is not open.
-    pub fn replace_note(&self, (ino, handle): OpenId, note: Option<Record>) -> Option<Option<Record>> {
-        Some(std::mem::replace(&mut self.part(ino).files.get_mut(&ino)?.handles.get_mut(&handle.0)?.note, note))
-    }
-
-    pub fn set_opener(&self, (ino, handle): OpenId, thread: u32) {
-        if let Some(open) = self.part(ino).files.get_mut(&ino).and_then(|file| file.handles.get_mut(&handle.0)) {
-            open.opener = Some(thread);
-        }
+    /// Runs `work` on a file's direct I/O. Returns the default if the file is not open.
+    pub fn direct_io<T: Default>(&self, ino: InodeId, work: impl FnOnce(&mut DirectIo) -> T) -> T {
+        self.part(ino).files.get_mut(&ino).map_or_default(|file| work(&mut file.direct_io))
     }
 
     /// The thread that opened each handle of a file, where that is known.
@@ -158,22 +202,18 @@ impl OpenFiles {
         self.part(ino).files.get(&ino).is_some_and(|file| !file.handles.is_empty())
     }
 
-    /// Whether a handle of the file can read, and so map it.
-    pub fn has_readers(&self, ino: InodeId) -> bool {
-        self.part(ino).files.get(&ino).is_some_and(|file| file.handles.values().any(|open| open.access != O_WRONLY))
-    }
-
     /// The file of a handle, if that is open. This searches the whole table.
     pub fn file_of(&self, handle: Handle) -> Option<InodeId> {
         let has_it = |(ino, file): (&InodeId, &OpenFile)| file.handles.contains_key(&handle.0).then_some(*ino);
-        self.parts.iter().find_map(|part| lock(part).files.iter().find_map(has_it))
+        self.parts.parts().find_map(|part| lock(part).files.iter().find_map(has_it))
     }
 
-    /// Forgets a handle. Returns whether a channel had it, whose last write may be in flight.
-    pub fn release(&self, (ino, handle): OpenId) -> bool {
+    /// Forgets a handle. Returns `None` if it is not open.
+    pub fn release(&self, (ino, handle): OpenId) -> Option<Released> {
         let mut part = self.part(ino);
-        let Some(file) = part.files.get_mut(&ino) else { return false };
-        let Some(released) = file.handles.remove(&handle.0) else { return false };
+        let file = part.files.get_mut(&ino)?;
+        let released = file.handles.remove(&handle.0)?;
+        file.direct_io.release(handle);
         file.writers -= usize::from(released.access != O_RDONLY);
         file.has_old_pages &= !released.drops_pages;
         if file.handles.is_empty() && file.uncached_from() == INFINITE {
@@ -184,50 +224,68 @@ impl OpenFiles {
                 part.files.retain(|other, file| *other == ino || !file.handles.is_empty());
             }
         }
-        !released.channels.is_empty()
+        let OpenHandle { channels, access, note, .. } = released;
+        Some(Released { had_channel: !channels.is_empty(), can_map: writes(handle) && access != O_WRONLY, _note: note })
     }
 
-    /// Saves the files that are open. Their handles lose their channels.
-    pub fn save(&self) -> Vec<SavedFile> {
-        let mut saved = Vec::new();
-        for part in &self.parts {
-            saved.extend(lock(part).files.iter().filter(|(_, file)| !file.handles.is_empty()).map(|(ino, file)| {
-                SavedFile {
-                    ino: *ino,
+    /// Saves the files that are open, and the handles that write with direct I/O. Handles lose their channels.
+    pub fn save(&self) -> (Vec<SavedFile>, Vec<(InodeId, u64)>) {
+        let (mut saved, mut direct) = (Vec::new(), Vec::new());
+        for part in self.parts.parts() {
+            for (&ino, file) in lock(part).files.iter().filter(|(_, file)| !file.handles.is_empty()) {
+                direct.extend(file.direct_io.writers.iter().map(|writer| (ino, writer.0)));
+                saved.push(SavedFile {
+                    ino,
                     handles: file.handles.iter().map(|(handle, open)| (*handle, open.access)).collect(),
                     uncached_from: if file.resize == Resize::None { file.uncached_from() } else { INFINITE },
-                }
-            }));
-        }
-        saved
-    }
-
-    pub fn restore(&self, files: Vec<SavedFile>) {
-        for SavedFile { ino, handles, uncached_from } in files {
-            let open = |(handle, access)| {
-                (handle, OpenHandle { access, channels: Vec::new(), drops_pages: false, note: None, opener: None })
-            };
-            let file = OpenFile {
-                writers: handles.iter().filter(|(_, access)| *access != O_RDONLY).count(),
-                handles: handles.into_iter().map(open).collect(),
-                mark: uncached_from,
-                has_old_pages: false,
-                resize: Resize::None,
-                bypassed_end: 0,
-            };
-            self.part(ino).files.insert(ino, file);
-        }
-    }
-
-    /// Records a READ or WRITE that ends at `end`. `is_write_call`: it comes from a system call that writes, which the
-    /// kernel has ordered after any earlier truncation.
-    pub fn cover(&self, ino: InodeId, end: u64, is_write_call: bool) {
-        if let Some(file) = self.part(ino).files.get_mut(&ino) {
-            file.mark = file.mark.max(end.checked_next_multiple_of(self.page_bytes).unwrap_or(INFINITE));
-            if is_write_call && file.resize != Resize::Running {
-                file.resize = Resize::None;
+                });
             }
         }
+        (saved, direct)
+    }
+
+    /// Takes over a saved file. `is_direct` says which of its handles write with direct I/O.
+    pub fn restore(&self, saved: SavedFile, by_copy: bool, is_direct: impl Fn(u64) -> bool) {
+        let mut file = OpenFile { mark: saved.uncached_from, ..OpenFile::default() };
+        for (number, access) in saved.handles {
+            let is_direct = is_direct(number);
+            if is_direct {
+                file.direct_io.restore(Handle(number));
+            }
+            let note = notes::OpenHandle { access, appends: is_direct && appends(Handle(number)), is_direct, by_copy };
+            let note = notes::keep_open(saved.ino, number, note);
+            file.handles.insert(number, OpenHandle { access, note, ..OpenHandle::default() });
+            file.writers += usize::from(access != O_RDONLY);
+        }
+        self.part(saved.ino).files.insert(saved.ino, file);
+    }
+
+    /// Records a READ, and the thread for which it fills pages, if it does. Wait for the writes in flight afterwards.
+    pub fn read(&self, ino: InodeId, bytes: Range<u64>, fills_for: Option<u32>) {
+        let mut part = self.part(ino);
+        if let Some(file) = part.files.get_mut(&ino) {
+            file.cover(bytes.end, self.page_bytes);
+        }
+        if let Some(thread) = fills_for {
+            part.recent_reads.read(ino, bytes, thread);
+        }
+    }
+
+    /// Records a thread's WRITE. One from a system call must already count as in flight.
+    pub fn write(&self, ino: InodeId, write: &WriteRequest, thread: u32) -> WriteStart {
+        let (mut part, bytes) = (self.part(ino), write.offset..write.offset + write.data.len() as u64);
+        let is_overtaken = !write.from_cache && part.recent_reads.overtook(ino, &bytes, thread);
+        let Some(file) = part.files.get_mut(&ino) else { return WriteStart { is_overtaken, ..WriteStart::default() } };
+        file.cover(bytes.end, self.page_bytes);
+        // The kernel has ordered the system call after any earlier truncation.
+        if !write.from_cache && file.resize != Resize::Running {
+            file.resize = Resize::None;
+        }
+        let is_direct = !write.from_cache && file.direct_io.writers.contains(&write.handle);
+        if !is_direct {
+            file.direct_io.paged(bytes.end);
+        }
+        WriteStart { is_direct, has_pages: is_direct && file.direct_io.has_pages(bytes.start), is_overtaken }
     }
 
     /// Stops bypassed writes while a file's size changes. Emptying it resets the mark.

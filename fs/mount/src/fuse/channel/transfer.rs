@@ -159,7 +159,7 @@ impl Channel {
 
     async fn known_size(&self, request: Request) -> Option<u64> {
         if request.operation == Operation::Read {
-            return self.channels.ops.fs.attr_for_read(open_id(&request).0).map(|attr| attr.size);
+            return self.channels.ops.fs.seen(open_id(&request).0).map(|attr| attr.size);
         }
         let files = self.channels.frozen.get()?;
         Some(files.file(self.uid, NodeId(request.inode)).await.map_or(0, |file| file.size))
@@ -176,9 +176,7 @@ impl Channel {
         let (ops, (ino, handle)) = (&self.channels.ops, open_id(&piece));
         ops.open_files.check_read(self.id, (ino, handle), piece.offset)?;
         ops.check_lock(ino, handle)?;
-        if piece.flags & NO_ACCESS_TIME == 0 {
-            ops.fs.accessed(ino);
-        }
+        let file = ops.fs.begin_read(ino, piece.flags & NO_ACCESS_TIME == 0);
         let range = ByteRange::new(piece.offset, piece.len.into());
         ops.writes.until_done(ino, range.offset..range.end()).await;
         ops.fs.until_merged(ino).await;
@@ -187,9 +185,8 @@ impl Channel {
         {
             return Ok(Fetched::InPlace(bytes));
         }
-        ops.fs.reads(handle.0, ino, range);
-        let _prefetched = ops.fs.read_ahead_of(ino, range).await;
-        Ok(Fetched::Private(ops.fs.read_pieces(ino, piece.offset, piece.len).await?))
+        let _prefetched = file.announce(handle.0, range).await;
+        Ok(Fetched::Private(file.pieces(range).await?))
     }
 
     async fn read_frozen(&self, piece: Request) -> Result<Vec<Bytes>, Refusal> {

@@ -67,7 +67,7 @@ impl Kernel {
         let uncached = Uncached(self);
         self.is_caching_stopped.store(true, Ordering::SeqCst);
         self.pages.record_use(true);
-        drop(self.replies_in_flight.write().await);
+        self.replies_in_flight.until_arrived().await;
         futures::stream::iter(self.fs.leased_inodes()).for_each_concurrent(AT_ONCE, |ino| self.forget(ino)).await;
         // A rename carries a dentry's timeout to another name, so one round may not be enough.
         loop {

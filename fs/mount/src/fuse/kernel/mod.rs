@@ -25,6 +25,7 @@ mod handover;
 mod locked;
 pub(super) mod pages;
 mod quiet;
+mod replies;
 mod sizes;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,7 +39,6 @@ use forebay_fuse::{Context, Errno};
 use forebay_types::{Attr, FileKind, InodeId};
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tokio::time::sleep_until;
 
 use crate::export_rule::admits_every_caller;
@@ -51,6 +51,7 @@ use dir_parents::DirParents;
 use locked::Locked;
 use pages::{INVALIDATION_TIMEOUT, Pages};
 use quiet::{QuietDirs, is_old};
+use replies::RepliesInFlight;
 use sizes::{Sizes, announce};
 
 /// Attribute timeout while the client has changes that it has not yet sent to the shard.
@@ -92,12 +93,15 @@ pub(super) struct Kernel {
     pub open_files: Arc<OpenFiles>,
     /// The files that the kernel is about to extend too far.
     extending: InflightRanges,
-    /// Read-locked by each cacheable reply in flight. Taking the write lock waits until they have all arrived.
-    replies_in_flight: Arc<RwLock<()>>,
+    replies_in_flight: Arc<RepliesInFlight>,
     /// Whether all timeouts are zero, before a [`handover`].
     is_caching_stopped: AtomicBool,
     pub unknown_pages: handover::UnknownPages,
 }
+
+/// Whether a reply may give the kernel timeouts. See [`Kernel::begin_reply`].
+#[derive(Clone, Copy)]
+pub(super) struct Cacheable(bool);
 
 /// Expires dentries when dropped, which happens with the reply to a rename. The notification blocks in the kernel until
 /// the rename has created them.
@@ -154,32 +158,31 @@ impl Kernel {
         let _ = (self.notifier.set(notifier), self.probe.set(probe));
     }
 
-    /// Marks a cacheable reply as in flight until the guard is dropped. Returns `None` while an invalidation is waiting
-    /// for such replies to arrive.
-    fn mark_in_flight(&self) -> Option<OwnedRwLockReadGuard<()>> {
-        self.notifier.get()?;
-        self.replies_in_flight.clone().try_read_owned().ok().filter(|_| !self.is_caching_stopped.load(Ordering::SeqCst))
+    /// Marks a reply as in flight until it has been sent. It is not cacheable while an invalidation is waiting for such
+    /// replies to arrive.
+    pub fn begin_reply(&self, at: &Context) -> Cacheable {
+        let guard = self.notifier.get().and_then(|_| self.replies_in_flight.begin());
+        let guard = guard.filter(|_| !self.is_caching_stopped.load(Ordering::SeqCst));
+        Cacheable(guard.map(|guard| at.hold(guard)).is_some())
     }
 
     /// Returns the timeout for attributes that are about to be sent to the kernel.
-    pub fn attr_timeout_of(&self, at: &Context, attr: &Attr) -> Duration {
+    pub fn attr_timeout_of(&self, reply: Cacheable, attr: &Attr) -> Duration {
         self.sizes.record_sent(attr);
-        let life = self.attr_ttl(at, attr);
+        let life = if reply.0 { self.attr_ttl(attr) } else { Duration::ZERO };
         if life.is_zero() && attr.kind == FileKind::Regular {
             self.shared(attr.ino, Some(attr.size));
         }
         timeout_sent(Some(convert::node(attr.ino)), life)
     }
 
-    fn attr_ttl(&self, at: &Context, attr: &Attr) -> Duration {
-        let Some(guard) = self.mark_in_flight() else { return Duration::ZERO };
+    fn attr_ttl(&self, attr: &Attr) -> Duration {
         let life = self.fs.attr_ttl(attr);
         if self.pages.is_invalidating(attr) {
             return Duration::ZERO;
         }
-        at.hold(guard);
-        // No invalidation is sent when the client's own flush changes the attributes.
-        if life > UNREPORTED_ATTR_TIMEOUT && self.fs.has_unreported_changes(attr.ino) {
+        // No invalidation is sent when the client's own flush changes the attributes. An empty file has none to flush.
+        if life > UNREPORTED_ATTR_TIMEOUT && attr.size > 0 && self.fs.has_unreported_changes(attr.ino) {
             UNREPORTED_ATTR_TIMEOUT
         } else {
             life
@@ -192,12 +195,14 @@ impl Kernel {
     /// permissions against stale attributes, without refreshing them, and refuse a change that the owner may make.
     pub fn entry_timeout_of(
         self: &Arc<Self>,
-        at: &Context,
+        reply: Cacheable,
         dir: InodeId,
         name: &Bytes,
         found: Option<&Attr>,
     ) -> Duration {
-        let Some(guard) = self.mark_in_flight() else { return Duration::ZERO };
+        if !reply.0 {
+            return Duration::ZERO;
+        }
         let target = found.map(|attr| (attr.ino, attr.kind));
         let is_file = target.is_some_and(|(_, kind)| kind != FileKind::Directory);
         let life = match self.long_timeout(dir, name, target).or_else(|| self.quiet_timeout(dir, name, found)) {
@@ -205,7 +210,6 @@ impl Kernel {
             None if is_file => Duration::ZERO,
             None => self.short_timeout(dir, name, target),
         };
-        at.hold(guard);
         timeout_sent(None, life)
     }
 
@@ -213,12 +217,11 @@ impl Kernel {
     /// files' dentries are cached briefly too. A change to such a file waits for the timeout.
     ///
     /// An export rule that treats callers differently must see each lookup: a listing needs no permission to search.
-    pub fn listed_entry_timeout(&self, at: &Context, dir: InodeId, name: &Bytes, target: Target) -> Duration {
-        let Some(guard) = self.mark_in_flight().filter(|_| admits_every_caller(&self.fs)) else {
+    pub fn listed_entry_timeout(&self, reply: Cacheable, dir: InodeId, name: &Bytes, target: Target) -> Duration {
+        if !reply.0 || !admits_every_caller(&self.fs) {
             return Duration::ZERO;
-        };
+        }
         let life = self.long_timeout(dir, name, target).unwrap_or_else(|| self.short_timeout(dir, name, target));
-        at.hold(guard);
         timeout_sent(None, life)
     }
 
@@ -603,7 +606,7 @@ impl InvalidationListener for Kernel {
         Box::pin(async move {
             let _unlimited = crate::io_limit::LIMITS.invalidating(ino);
             // Replies in flight were built from the state being invalidated. They arrive quickly, so wait for them.
-            drop(self.replies_in_flight.write().await);
+            self.replies_in_flight.until_arrived().await;
             self.expire_all_dentries(ino).await;
             self.pages.forget(ino, pending_invalidation).await;
         })
@@ -612,7 +615,7 @@ impl InvalidationListener for Kernel {
     fn forget_names(&self, dir: InodeId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let _unlimited = crate::io_limit::LIMITS.invalidating(dir);
-            drop(self.replies_in_flight.write().await);
+            self.replies_in_flight.until_arrived().await;
             let names = lock(&self.dentry_expiry).names_in(dir);
             // `forget` waits for any dentries that have not expired by then.
             let _ = tokio::time::timeout(WHILE_DELEGATED, self.expire_unless_locked(dir, names)).await;

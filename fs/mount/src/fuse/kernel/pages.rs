@@ -14,8 +14,8 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use forebay_cache::ByInode;
@@ -68,7 +68,7 @@ pub(in crate::fuse) struct Pages {
     runtime: Handle,
     pub page_bytes: u64,
     in_use: ByInode<Mutex<RequestsByFile>>,
-    /// Notified when a READ leaves [`Phase::Reading`], and when any request ends.
+    /// Notified when an awaited READ leaves [`Phase::Reading`], and when any awaited request ends.
     has_read: ByInode<Notify>,
     invalidating: InflightRanges,
     /// The files of the requests that have ended while `records_use` was set.
@@ -80,7 +80,10 @@ struct Request {
     /// The byte range, rounded out to whole pages.
     bytes: Range<u64>,
     since: Instant,
-    phase: Mutex<Phase>,
+    /// A [`Phase`].
+    phase: AtomicU8,
+    /// Set before a waiter looks at the request.
+    is_awaited: AtomicBool,
     /// Number of leases that were released while it was reading.
     lost: AtomicU32,
 }
@@ -146,8 +149,8 @@ impl Pages {
     /// Registers a read or write of `bytes`.
     pub fn uses(self: &Arc<Self>, ino: InodeId, bytes: &Range<u64>, phase: Phase) -> InUse {
         let bytes = self.whole(bytes);
-        let request =
-            Arc::new(Request { bytes, since: Instant::now(), phase: Mutex::new(phase), lost: AtomicU32::new(0) });
+        let (phase, (is_awaited, lost)) = (AtomicU8::new(phase as u8), Default::default());
+        let request = Arc::new(Request { bytes, since: Instant::now(), phase, is_awaited, lost });
         self.in_use.lock(ino).entry(ino).or_default().push(request.clone());
         InUse { pages: self.clone(), ino, request, pending_invalidations: Mutex::default() }
     }
@@ -159,6 +162,7 @@ impl Pages {
     /// Waits until the file's requests that use pages now have been answered.
     pub async fn until_answered(&self, ino: InodeId) {
         let begun = self.requests(ino);
+        begun.iter().for_each(|request| request.is_awaited.store(true, Ordering::SeqCst));
         loop {
             let ended = self.has_read.of(ino).notified();
             if !self.requests(ino).iter().any(|request| begun.iter().any(|it| Arc::ptr_eq(it, request))) {
@@ -247,10 +251,11 @@ impl Pages {
         let mut requests = self.requests(ino);
         requests.retain(|request| request.bytes.start < bytes.end && bytes.start < request.bytes.end);
         let Some(max_wait) = requests.iter().map(|request| request.max_wait()).max() else { return };
+        requests.iter().for_each(|request| request.is_awaited.store(true, Ordering::SeqCst));
         let ended = async {
             loop {
                 let has_read = self.has_read.of(ino).notified();
-                if requests.iter().all(|request| *lock(&request.phase) != Phase::Reading) {
+                if requests.iter().all(|request| request.phase() != Phase::Reading) {
                     return;
                 }
                 has_read.await;
@@ -322,7 +327,7 @@ impl Pages {
         let mut all = LockedRanges::default();
         for request in self.requests(ino) {
             let bytes = request.bytes.clone();
-            match *lock(&request.phase) {
+            match request.phase() {
                 Phase::Waiting | Phase::Reading => all.empty.push(bytes),
                 Phase::Writing => all.written.extend([bytes.end.saturating_sub(self.page_bytes)..bytes.end, bytes]),
                 Phase::WritingBack if request.since.elapsed() > WRITE_BACK => all.written.push(bytes),
@@ -339,29 +344,36 @@ impl Request {
         READ_TIMEOUT.saturating_mul(2u32.saturating_pow(self.lost.load(Ordering::Relaxed)))
     }
 
+    fn phase(&self) -> Phase {
+        let all = [Phase::Waiting, Phase::Reading, Phase::Answering, Phase::Writing, Phase::WritingBack];
+        all[usize::from(self.phase.load(Ordering::SeqCst))]
+    }
+
     /// Moves from `Reading` to `next`. Returns false if the request was no longer reading.
     fn end_reading(&self, next: Phase) -> bool {
-        let mut phase = lock(&self.phase);
-        let was = *phase == Phase::Reading;
-        if was {
-            *phase = next;
-        }
-        was
+        self.phase.compare_exchange(Phase::Reading as u8, next as u8, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }
 }
 
 impl InUse {
     /// Starts fetching data if `from_cache` returns cached attributes. The lease is then kept for the READ.
     pub fn begin_reading(&self, from_cache: impl FnOnce() -> Option<Attr>) -> Option<Attr> {
-        let mut phase = lock(&self.request.phase);
-        from_cache().inspect(|_| *phase = Phase::Reading)
+        // First, so that either the release of the lease finds this phase, or `from_cache` finds no lease.
+        self.request.phase.store(Phase::Reading as u8, Ordering::SeqCst);
+        let attr = from_cache();
+        if attr.is_none() {
+            self.end_reading(Phase::Waiting);
+        }
+        attr
     }
 
     /// Finishes fetching and moves to `next`. Returns false if the lease was released meanwhile, in which case the READ
     /// is waiting again.
     pub fn end_reading(&self, next: Phase) -> bool {
         let was = self.request.end_reading(next);
-        self.pages.has_read.of(self.ino).notify_waiters();
+        if self.request.is_awaited.load(Ordering::SeqCst) {
+            self.pages.has_read.of(self.ino).notify_waiters();
+        }
         was
     }
 
@@ -395,7 +407,8 @@ impl Drop for InUse {
         }
         drop(in_use);
         self.end_reading(Phase::Answering);
-        let pending_invalidations = std::mem::take(&mut *lock(&self.pending_invalidations));
+        let pending_invalidations =
+            std::mem::take(self.pending_invalidations.get_mut().unwrap_or_else(PoisonError::into_inner));
         let Some(notifier) = self.pages.notifier.get().filter(|_| !pending_invalidations.is_empty()).cloned() else {
             return;
         };

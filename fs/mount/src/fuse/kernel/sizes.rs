@@ -26,7 +26,7 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use forebay_cache::ByInode;
+use forebay_cache::{ByInode, SparseMutex, Table};
 use forebay_fuse::Errno;
 use forebay_fuse::session::Notifier;
 use forebay_types::{Attr, InodeId};
@@ -57,6 +57,12 @@ struct LowerBounds {
     added: usize,
 }
 
+impl Table for LowerBounds {
+    fn is_empty(&self) -> bool {
+        self.sizes.is_empty()
+    }
+}
+
 /// What a notification tells the kernel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::fuse) struct Notice {
@@ -68,20 +74,20 @@ pub(in crate::fuse) struct Notice {
 /// What is known about the size that the kernel has for each file.
 #[derive(Default)]
 pub(in crate::fuse) struct Sizes {
-    watched: Mutex<FxHashMap<InodeId, Newest>>,
+    watched: SparseMutex<FxHashMap<InodeId, Newest>>,
     notices: InflightRanges,
     /// The version and the size that the kernel was last notified of. A local append changes only the size, and the
     /// kernel gets that wrong if it had missed another node's change when the append began.
     sure: Mutex<FxHashMap<InodeId, (u64, u64)>>,
     /// Lower bound on the kernel's size, for files that other nodes may have changed since it cached them.
-    least: Mutex<LowerBounds>,
+    least: SparseMutex<LowerBounds>,
     /// Thread and end offset of each file's last write, which the kernel may not have completed. A file has one write
     /// at a time.
-    writes: Mutex<FxHashMap<InodeId, (u32, u64)>>,
+    writes: SparseMutex<FxHashMap<InodeId, (u32, u64)>>,
     /// Number of truncations that the kernel has caught up with, for files that have had any.
-    shortened: ByInode<Mutex<FxHashMap<InodeId, u32>>>,
+    shortened: ByInode<SparseMutex<FxHashMap<InodeId, u32>>>,
     /// Until when local applications may leave the kernel with too large a size.
-    unsteady: ByInode<Mutex<FxHashMap<InodeId, Instant>>>,
+    unsteady: ByInode<SparseMutex<FxHashMap<InodeId, Instant>>>,
 }
 
 /// Tracks the newest size reported for a file until dropped.
@@ -89,25 +95,28 @@ pub(in crate::fuse) struct Watch<'a>(&'a Sizes, InodeId);
 
 impl Sizes {
     pub fn watch(&self, ino: InodeId) -> Watch<'_> {
-        lock(&self.watched).entry(ino).or_default().watchers += 1;
+        self.watched.lock().entry(ino).or_default().watchers += 1;
         Watch(self, ino)
     }
 
     /// Records attributes that are about to be sent to the kernel.
     pub fn record_sent(&self, attr: &Attr) {
-        if let Some(newest) = lock(&self.watched).get_mut(&attr.ino).filter(|newest| newest.version <= attr.version) {
-            // Within a version a file only grows, through buffered writes.
-            let least = if newest.version == attr.version { newest.size } else { 0 };
-            (newest.version, newest.size, newest.truncations) = (attr.version, attr.size.max(least), attr.truncations);
-        }
-        lock(&self.least).sizes.entry(attr.ino).and_modify(|least| *least = attr.size.min(*least));
+        self.watched.if_used(|watched| {
+            if let Some(newest) = watched.get_mut(&attr.ino).filter(|newest| newest.version <= attr.version) {
+                // Within a version a file only grows, through buffered writes.
+                let least = if newest.version == attr.version { newest.size } else { 0 };
+                (newest.version, newest.size, newest.truncations) =
+                    (attr.version, attr.size.max(least), attr.truncations);
+            }
+        });
+        self.least.if_used(|all| all.sizes.get_mut(&attr.ino).map(|least| *least = attr.size.min(*least)));
     }
 
     /// Records that other nodes may now change the file, and that the kernel was sent `size`, if that is known.
     ///
     /// A full table keeps the open files. The kernel asks for the size of any other file when it opens it.
     pub fn shared(&self, ino: InodeId, size: Option<u64>, is_open: impl Fn(InodeId) -> bool) {
-        let mut all = lock(&self.least);
+        let mut all = self.least.lock();
         if let Some(least) = all.sizes.get_mut(&ino) {
             *least = size.map_or(*least, |size| size.min(*least));
             return;
@@ -127,12 +136,12 @@ impl Sizes {
 
     /// Whether the kernel's size may be smaller than `end`.
     pub fn may_end_before(&self, ino: InodeId, end: u64) -> bool {
-        lock(&self.least).sizes.get(&ino).is_some_and(|least| *least < end)
+        self.least.if_used(|all| all.sizes.get(&ino).is_some_and(|least| *least < end))
     }
 
     /// Records that `thread` is writing up to offset `end`.
     pub fn writing(&self, ino: InodeId, thread: u32, end: u64) {
-        remember(&mut lock(&self.writes), ino, (thread, end));
+        remember(&mut self.writes.lock(), ino, (thread, end));
     }
 
     /// Records that `thread` closed the file, which means that the kernel has completed its writes.
@@ -141,15 +150,13 @@ impl Sizes {
     }
 
     fn forget_write(&self, ino: InodeId, is_over: impl FnOnce((u32, u64)) -> bool) {
-        let mut writes = lock(&self.writes);
-        if writes.get(&ino).copied().is_some_and(is_over) {
-            writes.remove(&ino);
-        }
+        self.writes.if_used(|writes| writes.get(&ino).copied().is_some_and(is_over).then(|| writes.remove(&ino)));
     }
 
     /// Whether the size in `attr` may come from another thread's write that the kernel has not completed.
     pub fn may_be_early(&self, attr: &Attr, thread: u32) -> bool {
-        lock(&self.writes).get(&attr.ino).is_some_and(|&(writer, end)| writer != thread && end == attr.size)
+        let last = self.writes.if_used(|writes| writes.get(&attr.ino).copied());
+        last.is_some_and(|(writer, end)| writer != thread && end == attr.size)
     }
 
     /// Whether the kernel already has the size in `attr`.
@@ -163,10 +170,8 @@ impl Sizes {
     }
 
     fn has_followed(&self, ino: InodeId, truncations: u32) -> bool {
-        match self.shortened.lock(ino).get(&ino) {
-            Some(followed) => *followed == truncations && !self.unsteady.lock(ino).contains_key(&ino),
-            None => truncations == 0,
-        }
+        let has_followed = |followed: &u32| *followed == truncations && !self.unsteady.lock(ino).contains_key(&ino);
+        self.shortened.of(ino).if_used(|files| files.get(&ino).map(has_followed)).unwrap_or(truncations == 0)
     }
 
     /// Records that a probe started at `begun` found the kernel's size small enough.
@@ -212,7 +217,7 @@ fn remember<T>(all: &mut FxHashMap<InodeId, T>, ino: InodeId, what: T) {
     all.insert(ino, what);
 }
 
-fn remember_in_part<T>(table: &ByInode<Mutex<FxHashMap<InodeId, T>>>, ino: InodeId, what: T) {
+fn remember_in_part<T>(table: &ByInode<SparseMutex<FxHashMap<InodeId, T>>>, ino: InodeId, what: T) {
     let mut part = table.lock(ino);
     if part.len() >= MAX_FILES_PER_PART {
         part.clear();
@@ -228,7 +233,7 @@ impl Watch<'_> {
     {
         let Self(sizes, ino) = self;
         let inflight_ranges = sizes.begin_notice(ino);
-        let Newest { version, size, truncations, .. } = lock(&sizes.watched)[&ino];
+        let Newest { version, size, truncations, .. } = sizes.watched.lock()[&ino];
         let notification = notification(Notice { size, may_be_longer: !sizes.has_followed(ino, truncations) });
         let sent = tokio::spawn(async move {
             let _under_way = inflight_ranges;
@@ -237,8 +242,8 @@ impl Watch<'_> {
         sent.await.unwrap_or(Err(Errno::ENODEV))?;
         remember(&mut lock(&sizes.sure), ino, (version, size));
         sizes.forget_write(ino, |(_, end)| end <= size);
-        let watched = lock(&sizes.watched);
-        lock(&sizes.least).sizes.entry(ino).and_modify(|least| *least = size.min(watched[&ino].size));
+        let watched = sizes.watched.lock();
+        sizes.least.lock().sizes.entry(ino).and_modify(|least| *least = size.min(watched[&ino].size));
         Ok(())
     }
 }
@@ -254,7 +259,7 @@ pub(super) async fn announce(notifier: Notifier, ino: InodeId, notice: Notice) -
 
 impl Drop for Watch<'_> {
     fn drop(&mut self) {
-        let mut all = lock(&self.0.watched);
+        let mut all = self.0.watched.lock();
         match all.get_mut(&self.1) {
             Some(newest) if newest.watchers > 1 => newest.watchers -= 1,
             _ => drop(all.remove(&self.1)),

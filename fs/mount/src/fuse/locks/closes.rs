@@ -4,15 +4,15 @@
 //! mount closes a directory of its own. That close queues behind every RELEASE whose `close` has returned.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use forebay_cache::SparseMutex;
 use forebay_fuse::session::{Control, Probe};
 use forebay_types::InodeId;
 use tokio::sync::Notify;
 
 use crate::fuse::inflight_ranges::{InflightGuard, InflightRanges};
-use crate::fuse::kernel::lock;
 use crate::fuse::kernel::pages::Pages;
 
 /// Longer than a shard waits for the answer.
@@ -23,7 +23,7 @@ const BLIND_WAIT: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub(super) struct Closes {
     /// The handles that had locks after a FLUSH, each with the thread that opened it, if that is known.
-    flushed: Mutex<BTreeMap<(InodeId, u64), Option<u32>>>,
+    flushed: SparseMutex<BTreeMap<(InodeId, u64), Option<u32>>>,
     releasing: InflightRanges,
     /// The reads of [frozen](super::frozen) files.
     pub frozen_reads: InflightRanges,
@@ -37,26 +37,27 @@ pub(super) struct Closes {
 
 impl Closes {
     pub fn note_flush(&self, ino: InodeId, handle: u64, opener: Option<u32>) {
-        lock(&self.flushed).insert((ino, handle), opener);
+        self.flushed.lock().insert((ino, handle), opener);
     }
 
     pub fn opener(&self, ino: InodeId, handle: u64) -> Option<u32> {
-        lock(&self.flushed).get(&(ino, handle)).copied().flatten()
+        self.flushed.lock().get(&(ino, handle)).copied().flatten()
     }
 
     /// Call it for each RELEASE, before any wait. Returns a guard to keep until [`Self::released`], if the handle has
     /// locks or had them at a FLUSH.
     pub fn begin_release(&self, ino: InodeId, handle: u64, has_locks: bool) -> Option<InflightGuard> {
-        (has_locks || lock(&self.flushed).contains_key(&(ino, handle))).then(|| self.releasing.begin(ino, 0..1))
+        (has_locks || self.flushed.if_used(|all| all.contains_key(&(ino, handle))))
+            .then(|| self.releasing.begin(ino, 0..1))
     }
 
     pub fn released(&self, ino: InodeId, handle: u64) {
-        lock(&self.flushed).remove(&(ino, handle));
+        self.flushed.lock().remove(&(ino, handle));
     }
 
     /// Waits until the files whose last `close` has returned have no locks.
     pub async fn finish(&self, pages: &Pages) {
-        let (files, handles): (Vec<InodeId>, Vec<u64>) = lock(&self.flushed).keys().copied().unzip();
+        let (files, handles): (Vec<InodeId>, Vec<u64>) = self.flushed.lock().keys().copied().unzip();
         if files.is_empty() {
             return;
         }

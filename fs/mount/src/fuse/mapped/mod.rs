@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use forebay_cache::ByInode;
+use forebay_cache::{ByInode, SparseMutex};
 use forebay_fuse::abi::Handle;
 use forebay_types::{ByteRange, InodeId};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -48,7 +48,7 @@ type Files = FxHashMap<InodeId, Arc<Mutex<File>>>;
 /// The files that may have a writable shared mapping.
 pub(super) struct MappedFiles {
     pages: Arc<Pages>,
-    files: ByInode<Mutex<Files>>,
+    files: ByInode<SparseMutex<Files>>,
     pub old_ends: Arc<OldEnds>,
     /// Memory of all copies.
     bytes: AtomicU64,
@@ -101,7 +101,7 @@ impl MappedFiles {
 
     /// Whether the file is open for reading and writing.
     pub fn has(&self, ino: InodeId) -> bool {
-        self.files.lock(ino).contains_key(&ino)
+        self.find(ino).is_some()
     }
 
     /// Handles RELEASE, which follows the write-back of the descriptor's mappings.
@@ -174,7 +174,7 @@ impl MappedFiles {
 
     /// The files that are open for reading and writing.
     pub fn all(&self) -> Vec<InodeId> {
-        self.files.parts().flat_map(|part| Vec::from_iter(lock(part).keys().copied())).collect()
+        self.files.parts().flat_map(|part| Vec::from_iter(part.lock().keys().copied())).collect()
     }
 
     /// Makes the kernel write back the file's mapped pages, and drop all.
@@ -184,7 +184,7 @@ impl MappedFiles {
     }
 
     fn find(&self, ino: InodeId) -> Option<Arc<Mutex<File>>> {
-        self.files.lock(ino).get(&ino).cloned()
+        self.files.of(ino).if_used(|files| files.get(&ino).cloned())
     }
 
     /// Changes a file's copies, and counts their memory.
@@ -217,7 +217,7 @@ impl MappedFiles {
 
     /// Drops the pages and the copies of the largest files, until all copies take at most `bytes`.
     pub async fn trim_to(&self, bytes: u64) {
-        let mut files: Vec<_> = self.files.parts().flat_map(|part| lock(part).clone()).collect();
+        let mut files: Vec<_> = self.files.parts().flat_map(|part| part.lock().clone()).collect();
         files.sort_by_cached_key(|(_, file)| std::cmp::Reverse(lock(file).copies.memory_bytes()));
         for (ino, file) in files {
             if self.bytes.load(Ordering::Relaxed) <= bytes {
@@ -241,7 +241,7 @@ impl MappedFiles {
                 pages: file.copies.save(),
             }
         };
-        self.files.parts().flat_map(|part| lock(part).clone()).map(save).collect()
+        self.files.parts().flat_map(|part| part.lock().clone()).map(save).collect()
     }
 
     pub fn restore(&self, files: Vec<SavedMappedFile>) {

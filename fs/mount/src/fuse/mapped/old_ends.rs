@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
-use forebay_cache::ByInode;
+use forebay_cache::{ByInode, SparseMutex};
 use forebay_types::InodeId;
 use rustc_hash::FxHashMap;
 
@@ -32,7 +32,7 @@ type Files = FxHashMap<InodeId, Vec<Arc<OldEnd>>>;
 
 pub(in crate::fuse) struct OldEnds {
     pages: Arc<Pages>,
-    files: ByInode<Mutex<Files>>,
+    files: ByInode<SparseMutex<Files>>,
 }
 
 impl OldEnds {
@@ -83,7 +83,7 @@ impl OldEnds {
     }
 
     fn of(&self, ino: InodeId) -> Vec<Arc<OldEnd>> {
-        self.files.lock(ino).get(&ino).cloned().unwrap_or_default()
+        self.files.of(ino).if_used(|files| files.get(&ino).cloned().unwrap_or_default())
     }
 
     async fn invalidate(&self, ino: InodeId, end: &OldEnd) {
