@@ -19,7 +19,7 @@ PACKAGES=(
     "${DEMO_PACKAGES[@]}"
     python3-venv sqlite3 fio postgresql                               # what the tests run on a mount
     openmpi-bin python3-mpi4py python3-h5py-mpi                       # ... and on several
-    time                                                              # to measure what squeue costs
+    time linux-perf                                                   # to measure what squeue costs; to count locks
     shellcheck zstd                                                   # to check scripts; to unpack the released store
 )
 

@@ -8,6 +8,7 @@ mod export_rules;
 mod killed_client;
 mod large_jobs;
 mod limits;
+mod lock_counts;
 mod memory;
 mod mpi;
 mod never_hangs;
