@@ -109,9 +109,9 @@ impl Shards {
         for ReplayedOp { logged, named, .. } in ops {
             let is_data = changed_file(&logged.op).is_some();
             let entry = match &logged.op {
-                MutateOp::Create { parent, name, .. } | MutateOp::Mkdir { parent, name, .. } => {
-                    Some((*parent, name.clone()))
-                }
+                MutateOp::Create { parent, name, .. }
+                | MutateOp::Mkdir { parent, name, .. }
+                | MutateOp::Link { parent, name, .. } => Some((*parent, name.clone())),
                 op => op.victim().map(|(dir, name)| (dir, Bytes::copy_from_slice(name))),
             };
             let ino = if entry.is_some() { logged.ino.or(named.moved) } else { logged.op.inodes().first().copied() };

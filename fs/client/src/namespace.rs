@@ -81,24 +81,27 @@ impl Filesystem {
 
     /// Creates an entry in the given partition of its directory.
     async fn make_in(&self, cred: &Cred, parent: InodeId, name: &[u8], op: MutateOp) -> Result<NewEntry, ClientError> {
-        self.make_in_burst(cred, parent, name, op).await.map(|(entry, _)| entry)
+        let began = Instant::now();
+        let entry = self.add_entry(cred, parent, name, op).await?;
+        if entry.created && entry.attr.kind != FileKind::Directory {
+            self.names.note_change(parent, began, Some(&entry.attr));
+        }
+        Ok(entry)
     }
 
-    /// [`Self::make_in`] that also returns whether the entry continues a [burst](crate::namespace::busy_directories) of new files.
-    async fn make_in_burst(
+    /// [`Self::make_in`] for a caller that notes the [burst](crate::namespace::busy_directories) itself.
+    async fn add_entry(
         &self,
         cred: &Cred,
         parent: InodeId,
         name: &[u8],
         op: MutateOp,
-    ) -> Result<(NewEntry, bool), ClientError> {
-        let (change, began) = (self.shards.leases.change(parent, name), Instant::now());
+    ) -> Result<NewEntry, ClientError> {
+        let change = self.shards.leases.change(parent, name);
         let reply = self.shards.mutate(parent.shard(), cred, op).await?;
         let entry = self.entry_now(change, reply).await?;
         self.files.quota_grants.note_parent(&entry.attr, parent);
-        let is_file = entry.created && entry.attr.kind != FileKind::Directory;
-        let continues = is_file && self.names.note_change(parent, began, Some(&entry.attr));
-        Ok((entry, continues))
+        Ok(entry)
     }
 
     /// Creates a file and opens it for reading and writing, whatever its mode. An existing file is returned unopened,
@@ -124,13 +127,15 @@ impl Filesystem {
     ) -> Result<NewEntry, ClientError> {
         let (name_bytes, node) = (Bytes::copy_from_slice(name), NewNode::File);
         let op = MutateOp::Create { parent, name: name_bytes, node, mode, exclusive, open: true, content: None };
-        let known = self.shards.opens.registrations(parent.shard());
-        let (entry, is_in_burst) = self.make_in_burst(cred, parent, name, op).await?;
+        let (known, began) = (self.shards.opens.registrations(parent.shard()), Instant::now());
+        let entry = self.add_entry(cred, parent, name, op).await?;
         if entry.created {
-            self.made_open(entry.attr.ino, known).await?;
-        }
-        if is_in_burst {
-            self.shards.opens.lock().close_in_batch(entry.attr.ino);
+            let (is_on_shard, parts) = (self.made_open(entry.attr.ino, known).await?, &self.shards.leases.parts);
+            // A delegated directory has no bursts, unless it is a partition.
+            let may_be_busy = is_on_shard || parts.layout(parts.home(parent)).is_some();
+            if may_be_busy && self.names.note_change(parent, began, Some(&entry.attr)) {
+                self.shards.opens.lock().close_in_batch(entry.attr.ino);
+            }
         }
         Ok(entry)
     }
@@ -153,24 +158,21 @@ impl Filesystem {
     }
 
     /// Records the open of a newly created file. `known` is the shard's registration count from before the create.
-    async fn made_open(&self, ino: InodeId, known: u64) -> Result<(), ClientError> {
+    /// Returns false if the file is open only in a mirror.
+    async fn made_open(&self, ino: InodeId, known: u64) -> Result<bool, ClientError> {
         self.shards.opens.lock().open(ino, true);
-        if !self.shards.leases.delegations.is_open(ino) {
+        let is_on_shard = !self.shards.leases.delegations.is_open(ino);
+        if is_on_shard {
             self.shards.leases.recorder.set(Subject::Created(ino), || Some(Entry::Created { ino }));
             self.shards.opens.tell(ino);
         }
-        self.opened(ino);
+        self.files.open(ino);
         if self.shards.opens.registrations(ino.shard()) != known {
             // The session registered during the create, so the new leader may not know that this file is open.
             let op = ReadOp::Open { ino, read: false, write: false, turn: self.shards.leases.next_attempt() };
             expect_done(self.shards.read(ino.shard(), &Cred::ROOT, op).await?)?;
         }
-        Ok(())
-    }
-
-    pub(crate) fn opened(&self, ino: InodeId) {
-        let file = self.files.get(ino);
-        file.lock().opens += 1;
+        Ok(is_on_shard)
     }
 
     /// Creates a directory.
@@ -260,6 +262,10 @@ impl Filesystem {
         let moved = leases.name(from.0, from.1).flatten();
         let here = leases.delegations.look(|mirrors| mirrors.find(from.0, from.1));
         if let Some(ino) = moved.map(|(ino, _)| ino).or(here) {
+            // The cached entry is about to be dropped, and the choice of a delegation needs it.
+            if here.is_none() {
+                leases.lookup_hints().note(from.0, &Bytes::copy_from_slice(from.1), Some(ino));
+            }
             self.write_back.settle_closed(ino).await?;
         }
         let (known_to, expected) = (leases.name(to.0, to.1), leases.expected(to.0, to.1));

@@ -222,6 +222,14 @@ impl Recovery {
             leases.created.extend(operations.iter().filter_map(|(_, logged, _)| logged.ino));
             replay_since_ms.unwrap_or(crate::replay::conflicts_from_ms(leases.expiry))
         });
+        for (_, logged, _) in operations.iter().filter(|_| replay_since_ms.is_none()) {
+            // No other node may remove a file before its shard counts the new link.
+            if let forebay_wire::meta::MutateOp::Link { ino, .. } = logged.op
+                && ino.shard() != shard
+            {
+                self.with_leases(ino.shard(), |leases| leases.exclusive.insert(ino, 0));
+            }
+        }
         // The reply to their creation may bring no lease.
         operations.iter().filter_map(|(_, logged, _)| logged.ino).for_each(|ino| files.replay_dirty(ino, since_ms));
         let batch = (sent_to, || all.session.number_again(sequence));

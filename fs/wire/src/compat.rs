@@ -18,7 +18,7 @@ use crate::chunk::ChunkRequest;
 use crate::cluster::{AdminRequest, ClusterRequest};
 use crate::lease::LeaseRequest;
 use crate::level::Level;
-use crate::lock::LockRequest;
+use crate::lock::{LockCall, LockRequest};
 use crate::meta::{MetaCall, MetaRequest, MutateOp, PeerAction, ReadOp};
 use crate::raft::RaftRequest;
 use crate::tier::{TaskSpec, TierRequest};
@@ -104,9 +104,12 @@ impl Request for MetaRequest {
 
 impl Request for MutateOp {
     fn level(&self) -> Level {
+        let is_link = |logged: &crate::meta::LoggedOp| matches!(logged.op, Self::Link { .. });
         match self {
             Self::ReplaceUnchanged { .. } => Level::NEWEST,
+            Self::Logged { ops } if ops.iter().any(is_link) => Level::NEWEST,
             Self::Logged { ops } => highest(ops.iter().map(|logged| &logged.op)),
+            Self::Replay(replay) if replay.ops.iter().any(|it| is_link(&it.logged)) => Level::NEWEST,
             Self::Replay(replay) if replay.ops.iter().any(|it| it.overlap == crate::meta::Overlap::Appended) => {
                 Level::NEWEST
             }
@@ -118,7 +121,9 @@ impl Request for MutateOp {
 impl Request for ReadOp {
     fn level(&self) -> Level {
         match self {
-            Self::Snapshot(crate::meta::SnapshotRead::Unsent { .. }) | Self::CheckUse { .. } => Level::NEWEST,
+            Self::Snapshot(crate::meta::SnapshotRead::Unsent { .. }) | Self::CheckUse { .. } | Self::Acquire { .. } => {
+                Level::NEWEST
+            }
             _ => Level::SERVING,
         }
     }
@@ -153,9 +158,18 @@ impl Request for ChunkRequest {
 
 impl Request for PeerAction {
     fn level(&self) -> Level {
-        if matches!(self, Self::DropUnchanged { .. }) { Level::NEWEST } else { Level::SERVING }
+        if matches!(self, Self::DropUnchanged { .. } | Self::Relink { .. }) { Level::NEWEST } else { Level::SERVING }
     }
 }
 
-impl Request for LockRequest {}
+impl Request for LockRequest {
+    fn level(&self) -> Level {
+        if matches!(self.call, LockCall::Lease { .. } | LockCall::Return { .. }) {
+            Level::NEWEST
+        } else {
+            Level::SERVING
+        }
+    }
+}
+
 impl Request for TaskSpec {}

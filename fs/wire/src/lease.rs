@@ -42,6 +42,16 @@ pub fn asked_use(key: InodeId) -> Option<(InodeId, bool)> {
     (key.0 & (PERMISSIONS_BIT | USERS_BIT) == USERS_BIT).then_some((file, key.0 & RUNNERS_BIT != 0))
 }
 
+/// No lease has this key. A session releases it once it has [returned](crate::lock::LockCall::Return) the file's locks.
+pub fn locks_of(file: InodeId) -> InodeId {
+    InodeId(file.0 | RUNNERS_BIT)
+}
+
+/// The argument of [`locks_of`], if it has made the key.
+pub fn asked_locks(key: InodeId) -> Option<InodeId> {
+    (key.0 & (PERMISSIONS_BIT | USERS_BIT | RUNNERS_BIT) == RUNNERS_BIT).then_some(InodeId(key.0 & !RUNNERS_BIT))
+}
+
 /// The inode that the key of a lease refers to.
 pub fn leased_inode(key: InodeId) -> InodeId {
     InodeId(key.0 & !PERMISSIONS_BIT)

@@ -71,6 +71,11 @@ pub enum LockCall {
         /// The owner of the open file's `flock` lock, which is released too.
         flock: Option<u64>,
     },
+    /// Acquire the right to grant all locks of the file. Returns [`LockReply::Held`] unless another session uses them.
+    /// The shard then forgets the session's locks on the file, and asks for them by [`locks_of`](crate::lease::locks_of).
+    Lease { ino: InodeId },
+    /// End that lease. These are all the locks on the file.
+    Return { ino: InodeId, locks: Vec<FileLock> },
 }
 
 /// A reply of the lock service.

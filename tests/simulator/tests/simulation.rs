@@ -55,8 +55,23 @@ fn fixed_seeds_of_the_random_script() {
 }
 
 #[test]
+fn fixed_seeds_of_the_script_of_links() {
+    assert_eq!(simulate("1 2 --script scripts/links.txt").len(), 2);
+}
+
+#[test]
 fn operations_go_on_soon_after_a_host_is_killed() {
     assert_eq!(simulate("1 2 --script scripts/failover.txt").len(), 2);
+}
+
+#[test]
+fn fixed_seeds_of_the_script_for_lock_leases() {
+    assert_eq!(simulate("1 2 --script scripts/lock-leases.txt").len(), 2);
+}
+
+#[test]
+fn long_fresh_seeds_of_the_script_for_lock_leases() {
+    assert!(!simulate(&format!("{} --script scripts/lock-leases.txt", fresh_seeds("60"))).is_empty());
 }
 
 #[test]

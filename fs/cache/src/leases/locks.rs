@@ -3,14 +3,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use forebay_types::limits::LOCKS_PER_SESSION;
 use forebay_types::{FileLock, InodeId, LockKind, LockSet, LockSpan, ShardId};
 
 /// The locks granted to this node, by file.
 #[derive(Default, Debug)]
 pub struct HeldLocks {
     files: BTreeMap<InodeId, File>,
+    /// The number of locks in each shard.
+    counts: BTreeMap<ShardId, usize>,
     /// File handles that have lost a lock to another session.
     lost: BTreeSet<(InodeId, u64)>,
+}
+
+impl crate::Table for HeldLocks {
+    fn is_empty(&self) -> bool {
+        self.files.is_empty() && self.lost.is_empty()
+    }
 }
 
 #[derive(Default, Debug)]
@@ -21,18 +30,40 @@ struct File {
     takers: BTreeSet<(LockKind, u64, u64)>,
 }
 
+impl File {
+    /// Changes the locks, and their shard's count with them.
+    fn change(&mut self, count: &mut usize, change: impl FnOnce(&mut LockSet)) {
+        *count -= self.held.len();
+        change(&mut self.held);
+        *count += self.held.len();
+    }
+}
+
 impl HeldLocks {
+    /// Whether a lock or an unlock adds no more entries than the node may still have in the file's shard. The shard sees
+    /// neither the locks under a lease, nor an unlock before the node has forgotten the range.
+    pub fn has_room(&self, ino: InodeId, change: impl FnOnce(&mut LockSet)) -> bool {
+        let room = LOCKS_PER_SESSION.saturating_sub(self.counts.get(&ino.shard()).copied().unwrap_or(0));
+        let fits = || {
+            let mut held = self.files.get(&ino).map(|file| file.held.clone()).unwrap_or_default();
+            let most = held.len() + room;
+            change(&mut held);
+            held.len() <= most
+        };
+        room >= 2 || fits()
+    }
+
     /// Records a granted lock.
     pub fn hold(&mut self, ino: InodeId, lock: FileLock) {
         let file = self.files.entry(ino).or_default();
-        file.held.hold(lock);
+        file.change(self.counts.entry(ino.shard()).or_default(), |held| held.hold(lock));
         file.takers.insert((lock.kind, lock.owner, lock.handle));
     }
 
     /// Forgets a range that is about to be unlocked. Returns whether its owner may hold any lock on the file.
     pub fn clear(&mut self, ino: InodeId, span: &LockSpan) -> bool {
         let Some(file) = self.files.get_mut(&ino) else { return false };
-        file.held.clear(span);
+        file.change(self.counts.entry(ino.shard()).or_default(), |held| held.clear(span));
         file.takers.iter().any(|taker| (taker.0, taker.1) == (span.kind, span.owner))
     }
 
@@ -58,7 +89,8 @@ impl HeldLocks {
         let Some(file) = self.files.get_mut(&ino) else { return false };
         let before = file.takers.len();
         file.takers.retain(|taker| !which(taker));
-        file.held.retain(|held| !which(&(held.kind, held.owner, held.handle)));
+        let count = self.counts.entry(ino.shard()).or_default();
+        file.change(count, |held| held.retain(|held| !which(&(held.kind, held.owner, held.handle))));
         let any = file.takers.len() < before;
         if file.takers.is_empty() {
             self.files.remove(&ino);
@@ -94,9 +126,14 @@ impl HeldLocks {
 
     /// Builds the table from the results of [`Self::all`] and [`Self::lost_handles`].
     pub fn from_parts(held: &[(InodeId, FileLock)], lost: &[(InodeId, u64)]) -> Self {
-        let mut locks = Self { files: BTreeMap::new(), lost: lost.iter().copied().collect() };
+        let mut locks = Self { lost: lost.iter().copied().collect(), ..Self::default() };
         held.iter().for_each(|(ino, lock)| locks.hold(*ino, *lock));
         locks
+    }
+
+    /// Whether an owner has taken a lock on the file, and has not released everything since.
+    pub fn has_taker(&self, ino: InodeId) -> bool {
+        self.files.contains_key(&ino)
     }
 
     /// Whether this node holds a lock on the file.

@@ -22,6 +22,18 @@ fn released_range_is_not_reclaimed() {
 }
 
 #[test]
+fn a_full_node_may_release_and_join_locks_but_not_cut_one() {
+    let (mut locks, shards) = (HeldLocks::default(), u64::from(forebay_types::limits::MAX_SHARDS));
+    (0..LOCKS_PER_SESSION as u64).for_each(|n| locks.hold(InodeId(FILE.0 + n * shards), lock(1, 10, 0, 9)));
+    let may_lock = |locks: &HeldLocks, ino, first| locks.has_room(ino, |held| held.hold(lock(1, 10, first, 30)));
+    let may_unlock = |locks: &HeldLocks, last| locks.has_room(FILE, |held| held.clear(&lock(1, 10, 3, last).span()));
+    assert!(may_lock(&locks, FILE, 10) && may_unlock(&locks, 9) && may_lock(&locks, InodeId(FILE.0 + 1), 20));
+    assert!(!may_lock(&locks, FILE, 20) && !may_unlock(&locks, 4));
+    locks.close(InodeId(FILE.0 + shards), 10, None);
+    assert!(may_lock(&locks, FILE, 20) && may_unlock(&locks, 4));
+}
+
+#[test]
 fn only_owners_granted_a_lock_need_a_release() {
     let mut locks = HeldLocks::default();
     assert!(!locks.clear_owner(FILE, LockKind::Posix, 1));

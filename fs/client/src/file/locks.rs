@@ -1,23 +1,26 @@
-//! File locks of this node's applications. The leader of a file's shard grants them, and the client records them so
-//! that it can reclaim them from a new leader.
+//! File locks of this node's applications. The leader of a file's shard grants them, unless the node has a
+//! [lease](leases). The client records them so that it can reclaim them from a new leader.
 //!
 //! A lock request may be cancelled at any time, and is then withdrawn. A release always runs to completion, even if its
 //! caller stops waiting, and the same owner's next lock on the file waits for it. The client forgets a lock before
 //! releasing it. It records a granted lock last, and only if it has not registered again in between. So it never
 //! reclaims a lock that another session may hold.
 
+mod leases;
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use forebay_cache::{HeldLocks, LockNumbers};
+use forebay_cache::{HeldLocks, LockNumbers, SparseGuard, SparseMutex};
 use forebay_net::call_lock;
 use forebay_types::{Errno, FileLock, InodeId, LockKind, LockMode, LockSpan, ShardId};
 use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::meta::{LocksHeld, MetaError};
 use tokio::sync::Notify;
 
+use self::leases::{Answerer, LockLeases};
 use super::fence::Fences;
 use crate::ClientError;
 use crate::cluster::SHARD_TIMEOUT;
@@ -36,8 +39,9 @@ type Owned = (InodeId, u64);
 /// The locks held by this node, and the lock RPCs in flight.
 #[derive(Default)]
 pub(crate) struct Locks {
-    held: Mutex<HeldLocks>,
+    held: SparseMutex<HeldLocks>,
     pub fences: Fences,
+    leases: LockLeases,
     /// Set before the first loss is recorded in `held`. Until then, reads and writes need not lock that.
     has_lost_any: AtomicBool,
     /// Sequence numbers of the RPCs to each shard.
@@ -96,8 +100,8 @@ impl Drop for ReleaseGuard {
 }
 
 impl Locks {
-    pub fn held(&self) -> MutexGuard<'_, HeldLocks> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn held(&self) -> SparseGuard<'_, HeldLocks> {
+        self.held.lock()
     }
 
     /// Takes over the locks of the previous program of a [handover](crate::handover). Call it before any lock call.
@@ -183,6 +187,7 @@ struct PendingLock {
     asked: Option<SequenceGuard>,
     /// Dropped once it is known which locks the owner holds.
     until_known: Option<Box<dyn Send>>,
+    at_shard: Arc<()>,
 }
 
 impl PendingLock {
@@ -228,9 +233,10 @@ impl Drop for PendingLock {
         let before = shards.locks.held().within(ino, &lock.span());
         let alone = before.iter().any(|before| before.mode == LockMode::Exclusive);
         let until_known = self.until_known.take().filter(|_| alone && lock.mode == LockMode::Shared);
+        let at_shard = self.at_shard.clone();
         runtime.spawn(async move {
             shards.withdraw((ino, lock), (wait, asked.op), &settling, until_known).await;
-            drop((asked, settling));
+            drop((asked, at_shard, settling));
         });
     }
 }
@@ -314,14 +320,14 @@ impl Shards {
     }
 
     /// Repeats [`Self::lock_call`] until it is answered or the session ends, which releases its locks.
-    async fn call_until_answered(&self, shard: ShardId, call: &LockCall) -> Result<LockReply, ClientError> {
+    async fn call_until_answered(&self, shard: ShardId, call: &LockCall) -> Result<(LockReply, u64), ClientError> {
         loop {
             self.session.check()?;
             let numbered = self.locks.number(shard);
             match self.lock_call(shard, numbered.op, call).await {
-                Ok((reply, _)) => return Ok(reply),
+                Ok(answer) => return Ok(answer),
                 Err(ClientError::SessionEnded) => return Err(ClientError::SessionEnded),
-                Err(error) => tracing::info!(%shard, ?call, %error, "lock release failed; retrying"),
+                Err(error) => tracing::info!(%shard, ?call, %error, "lock call failed; retrying"),
             }
             tokio::time::sleep(RELEASE_RETRY_PAUSE).await;
         }
@@ -346,7 +352,7 @@ impl Shards {
             let before = self.locks.held().within(ino, &span);
             let call = LockCall::Withdraw { ino, lock, wait, asked, before: before.clone() };
             match self.call_until_answered(ino.shard(), &call).await {
-                Ok(LockReply::Refused(_)) => before,
+                Ok((LockReply::Refused(_), _)) => before,
                 Ok(_) => {
                     // A leader may have reported some of these locks as lost meanwhile, and still have restored them
                     // now.
@@ -385,6 +391,8 @@ impl Shards {
         let (this, settling) = (self.clone(), self.locks.settle(of));
         let given = tokio::spawn(async move {
             settling.turn().await;
+            // A lease that is being returned still lists the lock.
+            this.until_lease_steady(of.0).await;
             let given = this.call_until_answered(of.0.shard(), &call).await;
             drop(settling);
             given
@@ -398,6 +406,8 @@ impl Shards {
 impl Filesystem {
     /// The lock that would conflict with `lock`, if any. The pid of a holder on another node is reported as 0.
     pub async fn conflicting_lock(&self, ino: InodeId, lock: FileLock) -> Result<Option<FileLock>, ClientError> {
+        let own = FileLock { session: self.session(), ..lock };
+        let Answerer::Shard(_at_shard) = self.shards.answerer(ino, own, false).await? else { return Ok(None) };
         match self.shards.lock_call(ino.shard(), 0, &LockCall::Test { ino, lock }).await?.0 {
             LockReply::InTheWay(other) => Ok(other.map(|other| {
                 let pid = if other.session == self.session() { other.pid } else { 0 };
@@ -436,6 +446,10 @@ impl Filesystem {
         if self.has_lost_lock(ino, lock.handle) {
             return Err(Errno::Io.into());
         }
+        if !shards.locks.held().has_room(ino, |held| held.hold(lock)) {
+            return Err(Errno::NoLocks.into());
+        }
+        let Answerer::Shard(at_shard) = shards.answerer(ino, lock, true).await? else { return Ok(()) };
         if wait && lock.kind == LockKind::Flock {
             // `flock` releases the old lock while it waits for the new one.
             shards.change_locks(ino, |held| held.clear(ino, &lock.span()));
@@ -443,7 +457,8 @@ impl Filesystem {
         // A unique number identifies the wait.
         let name = if wait { shards.locks.number(ino.shard()).op } else { 0 };
         let until_known: Option<Box<dyn Send>> = Some(Box::new(until_known));
-        let mut asking = PendingLock { shards: shards.clone(), ino, lock, wait: name, asked: None, until_known };
+        let mut asking =
+            PendingLock { shards: shards.clone(), ino, lock, wait: name, asked: None, until_known, at_shard };
         loop {
             shards.session.check()?;
             let (call, op) = asking.call();
@@ -462,11 +477,14 @@ impl Filesystem {
     }
 
     /// Unlocks a range for an owner on this node. The release completes in the background even if this returns an
-    /// error.
+    /// error, except `ENOLCK` for a lock that it would cut in two.
     pub async fn unlock(&self, ino: InodeId, span: LockSpan) -> Result<(), ClientError> {
         self.until_merged(ino).await;
         let span = LockSpan { session: self.session(), ..span };
-        if !self.shards.change_locks(ino, |held| held.clear(ino, &span)) {
+        if !self.shards.locks.held().has_room(ino, |held| held.clear(&span)) {
+            return Err(Errno::NoLocks.into());
+        }
+        if !self.shards.forget_locks(ino, |held| held.clear(ino, &span)) {
             return Ok(());
         }
         self.shards.release_locks((ino, span.owner), LockCall::Unlock { ino, span }).await
@@ -475,7 +493,7 @@ impl Filesystem {
     /// Releases all of an owner's locks of one kind on a file. See [`Self::unlock`].
     pub async fn unlock_all(&self, ino: InodeId, kind: LockKind, owner: u64) -> Result<(), ClientError> {
         self.until_merged(ino).await;
-        if !self.shards.change_locks(ino, |held| held.clear_owner(ino, kind, owner)) {
+        if !self.shards.forget_locks(ino, |held| held.clear_owner(ino, kind, owner)) {
             return Ok(());
         }
         let span = LockSpan { session: self.session(), kind, owner, first: 0, last: u64::MAX };
@@ -491,7 +509,7 @@ impl Filesystem {
             self.shards.locks.fences.lift(ino, handle);
             held.close(ino, handle, None)
         };
-        if !self.shards.change_locks(ino, close) {
+        if !self.shards.forget_locks(ino, close) {
             return Ok(());
         }
         self.shards.release_locks((ino, flock.unwrap_or(handle)), LockCall::Close { ino, handle, flock: None }).await

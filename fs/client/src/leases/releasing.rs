@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use forebay_net::call_lease;
 use forebay_types::{InodeId, LeaseMode, ShardId, is_planted};
-use forebay_wire::lease::{CLOSED_FILES, LeaseReply, LeaseRequest, QUOTA_GRANTS, ReleasedLease, Revoke, asked_use};
+use forebay_wire::lease::{
+    CLOSED_FILES, LeaseReply, LeaseRequest, QUOTA_GRANTS, ReleasedLease, Revoke, asked_locks, asked_use,
+};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
@@ -66,6 +68,10 @@ impl LeaseKeeper {
             }
             if ino == CLOSED_FILES {
                 this.shards.locks.fences.finish_closes().await;
+                return ReleasedLease { fs, ino, keep, number: revocation };
+            }
+            if let Some(file) = asked_locks(ino) {
+                this.shards.give_up_lock_lease(file).await;
                 return ReleasedLease { fs, ino, keep, number: revocation };
             }
             if let Some((file, run)) = asked_use(ino) {

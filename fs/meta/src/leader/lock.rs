@@ -85,7 +85,7 @@ impl LockTable {
         if self.conflicting(inode, lock).next().is_some() {
             return Err(LockRefusal::Conflict);
         }
-        self.room(lock.session)?;
+        self.room(inode, lock)?;
         self.change(inode, |file| file.held.hold(lock));
         Ok(self.grant_unblocked(inode))
     }
@@ -98,7 +98,7 @@ impl LockTable {
         lock: FileLock,
         overtakes: bool,
     ) -> Result<LockAttempt, LockRefusal> {
-        self.room(lock.session)?;
+        self.room(inode, lock)?;
         let waiter = Waiter { id, lock, overtakes };
         if !self.must_wait(inode, &waiter, usize::MAX) {
             self.change(inode, |file| file.held.hold(lock));
@@ -208,11 +208,18 @@ impl LockTable {
         self.count == 0
     }
 
-    fn room(&self, session: SessionId) -> Result<(), LockRefusal> {
-        // One change can split a lock in two and add one.
-        let of_session = self.sessions.get(&session).copied().unwrap_or(0);
-        let full = self.count + 2 > LOCKS_PER_SHARD || of_session + 2 > LOCKS_PER_SESSION;
-        if full { Err(LockRefusal::TooMany) } else { Ok(()) }
+    /// Refuses a lock that would add more entries than its shard or its session has room for.
+    fn room(&self, inode: Inode, lock: FileLock) -> Result<(), LockRefusal> {
+        let of_session = self.sessions.get(&lock.session).copied().unwrap_or(0);
+        let room = LOCKS_PER_SHARD.saturating_sub(self.count).min(LOCKS_PER_SESSION.saturating_sub(of_session));
+        let added = || {
+            let mut held = self.files.get(&inode).map(|file| file.held.clone()).unwrap_or_default();
+            let before = held.len();
+            held.hold(lock);
+            held.len().saturating_sub(before)
+        };
+        // The most that a lock adds is itself, and one that it cuts in two.
+        if room >= 2 || room >= added() { Ok(()) } else { Err(LockRefusal::TooMany) }
     }
 
     fn remove(&mut self, inode: Inode, change: impl FnOnce(&mut File)) -> Vec<WaitId> {

@@ -65,6 +65,22 @@ fn unlock(table: &mut LockTable, owner: u64) -> Vec<WaitId> {
 }
 
 #[test]
+fn only_a_lock_that_adds_too_many_entries_is_refused() {
+    let mut table = LockTable::default();
+    let mut take = |file: u64, range, mode| table.try_lock((FsId(1), InodeId(file)), lock(1, range, mode)).map(drop);
+    for file in 1..LOCKS_PER_SESSION as u64 {
+        take(file, (0, 9), LockMode::Exclusive).unwrap();
+    }
+    assert_eq!(take(1, (4, 5), LockMode::Shared), Err(LockRefusal::TooMany));
+    assert_eq!(take(1, (20, 29), LockMode::Exclusive), Ok(()));
+    assert_eq!(take(1, (40, 49), LockMode::Exclusive), Err(LockRefusal::TooMany));
+    assert_eq!(take(2, (0, 9), LockMode::Shared), Ok(()));
+    assert_eq!(take(1, (30, 39), LockMode::Exclusive), Ok(()));
+    assert_eq!(take(1, (10, 19), LockMode::Exclusive), Ok(()));
+    assert_eq!(take(1, (50, 59), LockMode::Exclusive), Ok(()));
+}
+
+#[test]
 fn shared_locks_coexist_and_exclusive_locks_conflict() {
     let mut table = LockTable::default();
     table.try_lock(FILE, shared(1)).unwrap();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use forebay_meta::{Input, LockCaller, LockOutcome, LocksExpired, LostLockMark, SessionLocks, WaitId};
 use forebay_types::{FileLock, FsId, InodeId, SessionId, is_planted};
+use forebay_wire::lease::locks_of;
 use forebay_wire::lock::{LockCall, LockRefusal, LockReply, LockRequest};
 use forebay_wire::meta::{MetaError, MetaReply};
 use tokio::sync::oneshot;
@@ -97,12 +98,15 @@ impl ShardLocks {
 }
 
 impl Metadata {
-    /// Waits until a call would meet no lock of a file whose `close` has returned.
+    /// Waits until a call would meet no lock lease, and no lock of a file whose `close` has returned.
     async fn until_closes_known(&self, served: &ReplicaHandle, by: &LockCaller, call: &LockCall) {
-        let mut inquiry = Default::default();
+        let (mut recall, mut inquiry) = Default::default();
         loop {
             let now_ns = self.clock.nanos();
             let known = served.leases.with_or_wait(now_ns, |state| {
+                if let Some(((fs, ino), holder)) = state.locks.book.lease_in_the_way(by.fs, call) {
+                    state.leader_leases.table.is_used((fs, locks_of(ino)), &[holder], &mut recall, now_ns)?;
+                }
                 let holders = state.locks.book.holders_in_the_way(by, call);
                 state.leader_leases.table.are_closes_known(by.fs, &holders, &mut inquiry, now_ns).then_some(())
             });
@@ -146,7 +150,9 @@ impl Metadata {
                     leader_state.locks.book.call(&by, &call, now_ns, &|session| table.is_silent(session, now_ns));
                 leader_state.locks.tell(std::mem::take(&mut outcome.gone_on));
                 outcome.displaced.iter().for_each(|session| leader_state.displaced(served.id, *session));
-                let waits = wait.filter(|_| outcome.reply == LockReply::Waits);
+                // Behind a lease there is no queue yet, so the client polls again.
+                let is_queued = leader_state.locks.book.lease_in_the_way(fs, &call).is_none();
+                let waits = wait.filter(|_| outcome.reply == LockReply::Waits && is_queued);
                 let over = waits.map(|(wait, _)| leader_state.locks.listen((session, wait)));
                 (outcome, over, term)
             });

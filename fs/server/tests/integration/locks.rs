@@ -237,6 +237,26 @@ fn stalled_client_learns_of_a_lost_lock_after_failover() {
     });
 }
 
+/// The shard does not know the locks that a node has granted itself.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn silent_holder_of_a_lock_lease_loses_only_the_locks_that_another_has_taken() {
+    let world = Testbed::start_wired(Plan::THREE).await;
+    let (one, other) = (world.mount("one").await, world.mount("other").await);
+    let ino = file(&one, b"f").await;
+    let byte = |n| FileLock { first: n, last: n, handle: n, ..alone(1) };
+    for n in 1..=10 {
+        one.lock(ino, byte(n), true).await.unwrap();
+    }
+    world.stall_all("one", 0..3);
+    other.lock(ino, byte(9), true).await.unwrap();
+    // The lock stays lost although it is free again.
+    other.unlock(ino, byte(9).span()).await.unwrap();
+    world.stall_all("one", 0..0);
+    one.conflicting_lock(ino, byte(20)).await.unwrap();
+    assert_eq!(Vec::from_iter((1..=10).filter(|n| one.has_lost_lock(ino, *n))), [9]);
+    assert_eq!(errno(other.lock(ino, byte(10), false).await), Some(Errno::Again));
+}
+
 /// Leaders die while locks are held and awaited. The locks stay held, and later pass to their waiters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_outlive_leaders() {

@@ -27,7 +27,7 @@ fn connector(world: &Testbed) -> impl FnOnce() -> Cluster + Send + use<> {
 }
 
 /// A client in a process of its own.
-struct Client {
+pub struct Client {
     process: Process,
     journal: Journal,
     /// The steps that its program has counted, and one more when that has ended.
@@ -35,7 +35,7 @@ struct Client {
 }
 
 impl Client {
-    fn start(world: &Testbed, program: impl AsyncFnOnce(&Filesystem, &AtomicUsize) + Send + 'static) -> Self {
+    pub fn start(world: &Testbed, program: impl AsyncFnOnce(&Filesystem, &AtomicUsize) + Send + 'static) -> Self {
         let (journal, steps) = (Journal::create(64 << 20, 0).unwrap(), Arc::<AtomicUsize>::default());
         let (connect, kept, counted) = (connector(world), journal.clone(), steps.clone());
         let process = Machine(0).spawn(move || {
@@ -51,7 +51,7 @@ impl Client {
         Self { process, journal, steps }
     }
 
-    async fn kill_after(self, steps: usize, delay: Duration) -> Self {
+    pub async fn kill_after(self, steps: usize, delay: Duration) -> Self {
         while self.steps.load(SeqCst) < steps {
             // The processes share nothing but the counter.
             sleep(Duration::from_millis(1)).await;
@@ -62,7 +62,7 @@ impl Client {
         self
     }
 
-    async fn recover(&self, world: &Testbed) -> Vec<Loss> {
+    pub async fn recover(&self, world: &Testbed) -> Vec<Loss> {
         let recovery = Recovery::open(&connector(world)(), self.journal.file()).unwrap().unwrap();
         let losses = Arc::<Mutex<Vec<Loss>>>::default();
         let reported = losses.clone();

@@ -3,12 +3,14 @@
 
 mod ageing;
 mod copies;
+mod existing;
 mod grants;
 mod growth;
 mod hosts;
 mod killed_clients;
 mod late_commits;
 mod levels;
+mod lock_leases;
 mod old_drives;
 mod outages;
 mod packing;

@@ -11,6 +11,8 @@
 //! meanwhile, even if those have been released. No lock is taken from a session, or granted while a session is missing,
 //! until the log records that for later leaders ([`LostLockMarks`]).
 
+mod leases;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{Errno, FileLock, FsId, InodeId, LockKind, LockMode, LockSpan, SessionId, limits};
@@ -86,7 +88,11 @@ pub struct SessionLocks {
     members: BTreeMap<SessionId, Member>,
     /// Sessions that may hold an earlier leader's locks and have not confirmed a registration with this one.
     missing: BTreeSet<SessionId>,
-    /// Locks granted while any session is missing.
+    /// The holder of each file's [lease](leases).
+    leased: BTreeMap<Inode, SessionId>,
+    /// The sessions whose leases have lapsed, and that have not confirmed a registration since.
+    lapsed: BTreeMap<Inode, SessionId>,
+    /// Locks granted while any session is missing, or after the file's lease has lapsed.
     given: BTreeMap<Inode, Vec<FileLock>>,
     lost_marks: LostLockMarks,
     /// Until this time, [`Self::expire`] does not request another log entry.
@@ -147,7 +153,7 @@ impl SessionLocks {
 
     /// Remembers the locks now held on a file, so that missing sessions cannot reclaim conflicting ones later.
     fn note_given(&mut self, inode: Inode) {
-        if self.missing.is_empty() {
+        if self.missing.is_empty() && !self.lapsed.contains_key(&inode) {
             return;
         }
         let given = self.given.entry(inode).or_default();
@@ -168,8 +174,9 @@ impl SessionLocks {
     /// Stops waiting for a session that has registered or ended.
     fn found(&mut self, session: SessionId) {
         self.missing.remove(&session);
+        self.lapsed.retain(|_, holder| *holder != session);
         if self.missing.is_empty() {
-            self.given.clear();
+            self.given.retain(|inode, _| self.lapsed.contains_key(inode));
         }
     }
 
@@ -193,6 +200,9 @@ impl SessionLocks {
             return LockOutcome::only(LockReply::Error(MetaError::Posix(Errno::Invalid)));
         }
         if let LockCall::Test { ino, lock } = call {
+            if self.lease_in_the_way(by.fs, call).is_some_and(|(_, holder)| !is_silent(holder)) {
+                return LockOutcome::only(LockReply::Error(MetaError::Busy));
+            }
             let lock = FileLock { session: by.session, ..*lock };
             let mut others = self.table.conflicting((by.fs, *ino), lock).filter(|held| !is_silent(held.session));
             return LockOutcome::only(LockReply::InTheWay(others.next().copied()));
@@ -226,12 +236,18 @@ impl SessionLocks {
         if let Some(first) = self.needed_mark(by, call, is_silent) {
             return LockOutcome { first: Some(first), ..LockOutcome::only(LockReply::Error(MetaError::Busy)) };
         }
-        let outcome = self.carry_out(by, call, now, is_silent);
+        let lapsed = match self.pass_lease(by.fs, call, is_silent) {
+            Ok(lapsed) => lapsed,
+            Err(outcome) => return *outcome,
+        };
+        let mut outcome = self.carry_out(by, call, now, is_silent);
+        outcome.displaced.extend(lapsed);
         if let LockCall::Try { ino, .. }
         | LockCall::Wait { ino, .. }
         | LockCall::Withdraw { ino, .. }
         | LockCall::Unlock { ino, .. }
-        | LockCall::Close { ino, .. } = call
+        | LockCall::Close { ino, .. }
+        | LockCall::Return { ino, .. } = call
         {
             self.note_given((by.fs, *ino));
         }
@@ -300,6 +316,8 @@ impl SessionLocks {
                 }
                 (LockReply::Done, gone_on)
             }
+            LockCall::Lease { ino } => (self.lease((by.fs, ino), by.session), Vec::new()),
+            LockCall::Return { ino, ref locks } => (LockReply::Done, self.end_lease((by.fs, ino), by.session, locks)),
         };
         self.note_granted(&mut gone_on);
         LockOutcome { displaced, gone_on, ..LockOutcome::only(reply) }
@@ -408,7 +426,7 @@ impl SessionLocks {
         let member = self.members.entry(session).or_default();
         let before = std::mem::take(member);
         member.answered_below = before.answered_below;
-        let late = self.missing.contains(&session);
+        self.leased.retain(|_, holder| *holder != session);
         let files = self.table.files_of(session);
         let mut claims: BTreeMap<Inode, Vec<FileLock>> = files.into_iter().map(|inode| (inode, Vec::new())).collect();
         let (mut lost, mut gone_on) = (Vec::new(), Vec::new());
@@ -417,7 +435,9 @@ impl SessionLocks {
             let gone = |(of, gone): &(Inode, FileLock)| *of == inode && gone.same_owner(&lock) && gone.overlaps(&lock);
             // The session is late, and this leader has granted a conflicting lock to another session meanwhile.
             let given = self.given.get(&inode).into_iter().flatten();
-            let taken = late && given.into_iter().any(|given| given.session != session && given.conflicts(&lock));
+            let late = self.missing.contains(&session) || self.lapsed.get(&inode) == Some(&session);
+            let taken = self.leased.contains_key(&inode)
+                || late && given.into_iter().any(|given| given.session != session && given.conflicts(&lock));
             if self.lost_marks.has_unacknowledged_loss(session, *ino) || taken || before.displaced.iter().any(gone) {
                 lost.push((*ino, lock));
             } else {
@@ -440,6 +460,7 @@ impl SessionLocks {
     /// Releases all locks and waits of a session that has ended. Returns the unblocked waiters.
     pub fn end_session(&mut self, session: SessionId) -> Vec<WaitId> {
         self.members.remove(&session);
+        self.leased.retain(|_, holder| *holder != session);
         self.lost_marks.ended(session);
         self.found(session);
         let files = self.table.files_of(session);
@@ -516,7 +537,8 @@ fn is_sound(call: &LockCall) -> bool {
         | LockCall::Wait { lock, .. }
         | LockCall::Withdraw { lock, .. } => lock.first <= lock.last,
         LockCall::Unlock { span, .. } => span.first <= span.last,
-        LockCall::Close { .. } => true,
+        LockCall::Return { locks, .. } => locks.iter().all(|lock| lock.first <= lock.last),
+        LockCall::Close { .. } | LockCall::Lease { .. } => true,
     }
 }
 
