@@ -7,7 +7,7 @@ pub(crate) mod reserved;
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_types::{Cred, Owner, Space, Statfs, limits};
+use forebay_types::{Cred, Errno, InodeId, Owner, Space, Statfs, limits};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::details::DriveSpace;
 use forebay_wire::meta::{FsckRead, FsckReply, MetaCall, MetaReply, ReadOp};
@@ -28,6 +28,8 @@ const SPACE_TTL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct CachedSpace {
     statfs: Mutex<Option<(Instant, Statfs)>>,
+    /// The last inode that `statfs` was called for, and the directory whose quota it is charged to.
+    quota_dir: Mutex<Option<(Instant, InodeId, Option<InodeId>)>>,
     /// The unreserved bytes of the drives, less this client's small reservations since.
     unreserved: Mutex<Option<(Instant, u64)>>,
     is_freeing: Mutex<Option<(Instant, bool)>>,
@@ -81,6 +83,23 @@ impl SpaceMeter {
         let space = self.statfs().await?;
         *known = Some((Instant::now(), space));
         Ok(space)
+    }
+
+    /// The directory whose quota an inode is charged to, from the cache if a recent result exists.
+    pub async fn latest_quota_dir(&self, ino: InodeId) -> Result<Option<InodeId>, ClientError> {
+        let known = *self.cached_space.quota_dir.lock().await;
+        if let Some((_, _, dir)) = known.filter(|(at, of, _)| *of == ino && at.elapsed() < SPACE_TTL) {
+            return Ok(dir);
+        }
+        let dir = match self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::QuotaDir { ino }).await {
+            Ok(MetaReply::QuotaDir(dir)) => dir,
+            // An unlinked open file: the directory that it is charged to is no longer known.
+            Err(ClientError::Posix(Errno::NoEntry)) => None,
+            Ok(_) => return Err(ClientError::UnexpectedReply { what: "QuotaDir" }),
+            Err(error) => return Err(error),
+        };
+        *self.cached_space.quota_dir.lock().await = Some((Instant::now(), ino, dir));
+        Ok(dir)
     }
 
     pub async fn statfs(&self) -> Result<Statfs, ClientError> {

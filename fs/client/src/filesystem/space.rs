@@ -1,7 +1,6 @@
 //! The calls about free and reserved space.
 
-use forebay_types::{Cred, Errno, InodeId, Space, Statfs};
-use forebay_wire::meta::{MetaReply, ReadOp};
+use forebay_types::{InodeId, Space, Statfs};
 
 use super::Filesystem;
 use crate::ClientError;
@@ -9,15 +8,7 @@ use crate::ClientError;
 impl Filesystem {
     /// [`Self::statfs`] for an inode, restricted to the directory quota that it is charged to, if any.
     pub async fn statfs_of(&self, ino: InodeId) -> Result<Statfs, ClientError> {
-        let op = ReadOp::QuotaDir { ino };
-        let dir = match self.shards.read(ino.shard(), &Cred::ROOT, op).await {
-            Ok(MetaReply::QuotaDir(dir)) => dir,
-            // An unlinked open file: the directory that it is charged to is no longer known.
-            Err(ClientError::Posix(Errno::NoEntry)) => None,
-            Ok(_) => return Err(ClientError::UnexpectedReply { what: "QuotaDir" }),
-            Err(error) => return Err(error),
-        };
-        let all = self.space.latest_space().await?;
+        let (dir, all) = futures::try_join!(self.space.latest_quota_dir(ino), self.space.latest_space())?;
         match dir {
             Some(dir) => self.quota().within_quota(dir, all).await,
             None => Ok(all),
@@ -41,13 +32,13 @@ impl Filesystem {
         self.space.usage().await
     }
 
-    /// From now on, a write fails with [`Errno::NoSpace`] if it needs space that is reserved for a job's scratch, and
+    /// From now on, a write fails with `ENOSPC` if it needs space that is reserved for a job's scratch, and
     /// its file is not in such a scratch.
     pub fn respect_reservations(&self) {
         self.space.respect_reservations();
     }
 
-    /// Fails with [`Errno::NoSpace`] if `len` more bytes would need space that is reserved for a job's scratch.
+    /// Fails with `ENOSPC` if `len` more bytes would need space that is reserved for a job's scratch.
     pub async fn need_unreserved(&self, len: u64) -> Result<(), ClientError> {
         self.space.need_unreserved(len).await
     }

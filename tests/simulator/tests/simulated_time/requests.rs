@@ -218,6 +218,20 @@ fn files_that_are_written_slowly_share_stripes() {
 }
 
 #[test]
+fn statfs_is_answered_from_a_recent_result() {
+    crate::simulate(async || {
+        let world = Testbed::start(Plan::THREE).await;
+        let fs = world.mount("one").await;
+        costs(&world, (RPCS, 0.05, 1000), async {
+            for _ in 0..1000 {
+                assert!(fs.statfs_of(fs.root()).await.unwrap().free_bytes > 0);
+            }
+        })
+        .await;
+    });
+}
+
+#[test]
 fn fsync_asks_for_the_lifetime_class_once() {
     crate::simulate(async || {
         let world = Testbed::start(Plan::THREE).await;
