@@ -260,7 +260,7 @@ def largest_acl(rng: Random, count: int) -> None:
 # Those that take minutes.
 
 
-@drives("many", "LINK_MAX")
+@drives("links", "LINK_MAX")
 def most_links(rng: Random, _: int) -> None:
     os.mkdir("links")
     os.close(create("links/0"))
@@ -269,16 +269,21 @@ def most_links(rng: Random, _: int) -> None:
     refused(errno.EMLINK, os.link, "links/0", "links/more")
 
 
-@drives("many", "LOCKS_PER_SESSION")
+@drives("locks", "LOCKS_PER_SESSION")
 def most_locks(rng: Random, _: int) -> None:
     files, lock = [create(f"locks{n}") for n in range(128)], fcntl.LOCK_EX | fcntl.LOCK_NB
     for n in range(LIMITS["LOCKS_PER_SESSION"]):
         fcntl.lockf(files[n % 128], lock, 1, 2 * n)
     refused(errno.ENOLCK, fcntl.lockf, files[0], lock, 1, 1 << 30)
+    # This joins two of them, which makes room for another.
+    fcntl.lockf(files[0], lock, 2 * 128, 0)
+    fcntl.lockf(files[0], lock, 1, 1 << 30)
+    refused(errno.ENOLCK, fcntl.lockf, files[0], fcntl.LOCK_UN, 1, 1)
+    fcntl.lockf(files[0], fcntl.LOCK_UN, 1, 0)
     finish(*files)
 
 
-@drives("many", "NAMES_PER_DELEGATION", "NAMES_PER_DIRECTORY_PART", "DIRENTS_PER_REPLY", "INODES_PER_RESERVATION",
+@drives("entries", "NAMES_PER_DELEGATION", "NAMES_PER_DIRECTORY_PART", "DIRENTS_PER_REPLY", "INODES_PER_RESERVATION",
         "UNHEARD_OPS")
 def large_directory(rng: Random, count: int) -> None:
     os.mkdir("directory")
@@ -290,7 +295,7 @@ def large_directory(rng: Random, count: int) -> None:
     assert sorted(os.listdir("directory")) == sorted(names)
 
 
-@drives("many", "OWNERS_PER_MESSAGE")
+@drives("owners", "OWNERS_PER_MESSAGE")
 def many_owners(rng: Random, count: int) -> None:
     os.mkdir("owners")
     for n in range(count):

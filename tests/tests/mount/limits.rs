@@ -95,7 +95,16 @@ fn long_data_at_ten_times_the_limits_survives_all_features() {
 
 #[test]
 fn long_threads_mark_every_page_of_256_mib() {
-    play(&roomy(), 10, &["both pages", "same $T/d $M/d"]);
+    let steps = [
+        r#"replied() { field 'j["total"]["answer_bytes"]' stats -v; }
+           attach; before=$(replied); both pages; bytes=$(($(replied) - before))
+           echo "$bytes bytes of replies"; ((bytes < 256 * 65536)) || fail "$bytes bytes of replies for 65536 pages""#,
+        "same $T/d $M/d",
+        "fb fs snapshot create demo hot; cp -r $T/d $T/hot; cp $M/d/pages $M/copy",
+        "fb fs export demo /d file://$COLD/out/; cmp $T/d/pages $COLD/out/pages; fb fs evict demo /d",
+        "same $T/d $M/d; cmp $T/d/pages $M/copy",
+    ];
+    play(&roomy(), 10, &[&steps, REWRITE].concat());
 }
 
 #[test]
@@ -109,6 +118,23 @@ fn long_names_and_space_at_ten_times_the_limits() {
 }
 
 #[test]
-fn long_links_locks_entries_and_owners_at_ten_times_the_limits() {
-    play(&roomy(), 10, &["run many $M/d; remount"]);
+fn long_most_links() {
+    play(&roomy(), 10, &["run links $M/d; remount"]);
+}
+
+#[test]
+fn long_most_locks() {
+    play(&roomy(), 10, &["run locks $M/d; remount"]);
+}
+
+#[test]
+fn long_entries_at_ten_times_the_limits() {
+    play(&roomy(), 10, &["run entries $M/d; remount"]);
+}
+
+#[test]
+fn long_owners_at_ten_times_the_limit() {
+    let listed = r#"owners=$(field 'sum(it["used_files"] == 1 for it in j)' fs quota list demo --all)
+                    ((owners == 2 * $(ls $M/d/owners | wc -l))) || fail "$owners users and groups""#;
+    play(&roomy(), 10, &["run owners $M/d; remount", listed]);
 }
