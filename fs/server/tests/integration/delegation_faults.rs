@@ -259,6 +259,7 @@ async fn cancelled_server_fallback_stays_consistent() {
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
     let mut given_up = 0;
+    let outside = open_outside(&one, &other).await;
     for n in 0..30_u64 {
         let name = format!("f{n}");
         // Unlinking or linking an open file falls back to the server.
@@ -268,7 +269,7 @@ async fn cancelled_server_fallback_stays_consistent() {
         let wait = Duration::from_micros(150 * n);
         let ended = match n % 3 {
             0 => tokio::time::timeout(wait, one.unlink(&ROOT, dir, name.as_bytes())).await.is_ok(),
-            1 => tokio::time::timeout(wait, one.link(&ROOT, ino, dir, link.as_bytes())).await.is_ok(),
+            1 => tokio::time::timeout(wait, one.link(&ROOT, outside, dir, link.as_bytes())).await.is_ok(),
             _ => tokio::time::timeout(
                 wait,
                 one.rename(&ROOT, (dir, name.as_bytes()), (one.root(), link.as_bytes()), RenameHow::NoReplace),
@@ -290,7 +291,8 @@ async fn unanswered_server_fallback_stays_consistent() {
     let mut world = Testbed::start(Plan::SIX).await;
     let (one, other) = (world.mount_delegating("one").await, world.mount_delegating("other").await);
     let dir = directory(&one, b"d").await;
-    let ino = make(&one, dir, "f", "content".into()).await;
+    let ino = open_outside(&one, &other).await;
+    make(&one, dir, "f", "content".into()).await;
     one.sync_names().await.unwrap();
     let (place, _) = leader(&one, dir.shard()).await;
     world.kill(place);
@@ -300,6 +302,13 @@ async fn unanswered_server_fallback_stays_consistent() {
     the_same(&one, &other, dir).await;
     assert_eq!(read(&other, dir, "f").await, "content");
     world.restart(place).await;
+}
+
+/// A file that only a shard can link for `one`, which cannot acquire it while it is open.
+async fn open_outside(one: &Filesystem, other: &Filesystem) -> InodeId {
+    let ino = make(other, other.root(), "outside", "x".into()).await;
+    one.open(&ROOT, ino, true, false).await.unwrap();
+    ino
 }
 
 /// Waits until both clients see the same entries and attributes, including a file that `one` creates and syncs now.
