@@ -306,7 +306,8 @@ async fn unanswered_server_fallback_stays_consistent() {
 
 /// A file that only a shard can link for `one`, which cannot acquire it while it is open.
 async fn open_outside(one: &Filesystem, other: &Filesystem) -> InodeId {
-    let ino = make(other, other.root(), "outside", "x".into()).await;
+    make(other, other.root(), "outside", "x".into()).await;
+    let ino = one.lookup(&ROOT, one.root(), b"outside").await.unwrap().ino;
     one.open(&ROOT, ino, true, false).await.unwrap();
     ino
 }
