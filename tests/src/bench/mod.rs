@@ -7,7 +7,7 @@
 //!
 //! * Workloads: [`fio`] (sequential and random I/O), [`files`] (create, stat, read, remove), [`small`] (a dataset of
 //!   small files), [`mounts`] (several clients), [`cross_node`] (a shared file, `rclone`), [`train`] (PyTorch),
-//!   [`shuffled`] (one epoch) and [`ior`] (IOR and mdtest).
+//!   [`existing`] (every call, on old files), [`shuffled`] (one epoch) and [`ior`] (IOR and mdtest).
 //! * Ceilings for this machine: [`fuse`] (any FUSE daemon), [`quorum`] (any replicated log) and [`fio::drives`].
 //! * Forebay only: [`failover`], [`degraded`] and [`packing`], because a local disk has no host to lose and no extent
 //!   map to defragment; [`directory`], which measures memory for one very large directory; and [`bypass`], which
@@ -26,6 +26,7 @@ pub mod cross_node;
 pub mod dedup;
 pub mod degraded;
 pub mod directory;
+pub mod existing;
 pub mod failover;
 pub mod files;
 pub mod fio;
@@ -65,9 +66,9 @@ use serde::Serialize;
 use self::fuse::Fuse;
 pub use self::options::Options;
 use self::options::{
-    ACCOUNTING, ALONE, APART, BACKGROUND, BYPASS, CPU, CROSS_NODE, DEDUP, DEGRADED, DIRECTORY, FAILOVER, GATEWAYS, GPU,
-    GROUPS, IOR, JOBS, JOURNAL, MAPPED, MDTEST, NODES, PACKING, PYTHON, SCALE, SECURITY, SHUFFLED, SNAPSHOTS,
-    STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES, TRAIN,
+    ACCOUNTING, ALONE, APART, BACKGROUND, BYPASS, CPU, CROSS_NODE, DEDUP, DEGRADED, DIRECTORY, EXISTING, FAILOVER,
+    GATEWAYS, GPU, GROUPS, IOR, JOBS, JOURNAL, MAPPED, MDTEST, NODES, PACKING, PYTHON, SCALE, SECURITY, SHUFFLED,
+    SNAPSHOTS, STAGING_HOSTS, STAGING_IMPORT, STAGING_RATES, TRAIN,
 };
 use self::ours::Ours;
 use self::peers::{Peer, Running};
@@ -307,6 +308,7 @@ fn measure(group: &str, place: &dyn Place, options: &Options) -> Result<Vec<Meas
         "shared" => mounts::shared(place, options.files_of_mount()),
         CROSS_NODE => cross_node::measure(place, options),
         PYTHON => python::measure(place),
+        EXISTING => existing::measure(place, options.files),
         SHUFFLED => shuffled::measure(place, options.files),
         MDTEST => ior::mdtest(place, options.files_of_mount()),
         IOR => ior::ior(place),

@@ -6,7 +6,7 @@ use super::against::MIN_PAIRS;
 use super::peers::Peer;
 
 /// The benchmark groups, in the order in which they run.
-pub const GROUPS: [&str; 36] = [
+pub const GROUPS: [&str; 37] = [
     "seq",
     "rand",
     "sync",
@@ -17,6 +17,7 @@ pub const GROUPS: [&str; 36] = [
     "shared",
     CROSS_NODE,
     PYTHON,
+    EXISTING,
     SHUFFLED,
     MDTEST,
     IOR,
@@ -48,6 +49,8 @@ pub const GROUPS: [&str; 36] = [
 pub const CROSS_NODE: &str = "cross_node";
 /// A Python environment on a cold client. Runs only when selected by name.
 pub const PYTHON: &str = "python";
+/// Every call, and everyday programs, on files that an earlier mount made. Runs only when selected by name.
+pub const EXISTING: &str = "existing";
 /// Shuffled reads of 100 KiB files by eight threads. Runs only when selected by name.
 pub const SHUFFLED: &str = "shuffled";
 /// The program mdtest, which must be installed. Runs only when selected by name.
@@ -214,7 +217,8 @@ impl Options {
     /// Whether a group is selected.
     pub fn wants(&self, group: &str) -> bool {
         if self.only.is_empty() {
-            ![CROSS_NODE, PYTHON, SHUFFLED, MDTEST, IOR, TRAIN, SCALE].contains(&group) && !APART.contains(&group)
+            ![CROSS_NODE, PYTHON, EXISTING, SHUFFLED, MDTEST, IOR, TRAIN, SCALE].contains(&group)
+                && !APART.contains(&group)
         } else {
             self.only.iter().any(|only| only == group || (only == STAGING && group.starts_with(STAGING)))
         }

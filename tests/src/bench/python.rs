@@ -31,16 +31,20 @@ pub fn measure(place: &dyn Place) -> Result<Vec<Measured>, LabError> {
     place.forget()?;
     let mut found = Vec::new();
     for (metric, script) in COMMANDS {
-        let (took, costs) = on_other_mount(place, |other| {
-            cost::with(other, metric, WorkUnit::Operation, || {
-                let (command, start) =
-                    (other.clients()[0].command("/bin/bash").args(["-eo", "pipefail", "-c", script]), Instant::now());
-                command.current_dir(other.folder()).deadline(DEADLINE).run()?;
-                Ok((start.elapsed(), 1.0))
-            })
-        })?;
-        found.push(Measured::time(metric, "s", took.as_secs_f64()));
-        found.extend(costs);
+        found.extend(time_script(place, metric, script)?);
     }
     Ok(found)
+}
+
+/// Measures the time and the costs of a script on a new mount of another client.
+pub fn time_script(place: &dyn Place, metric: &str, script: &str) -> Result<Vec<Measured>, LabError> {
+    let (took, costs) = on_other_mount(place, |other| {
+        cost::with(other, metric, WorkUnit::Operation, || {
+            let (command, start) =
+                (other.clients()[0].command("/bin/bash").args(["-eo", "pipefail", "-c", script]), Instant::now());
+            command.current_dir(other.folder()).deadline(DEADLINE).run()?;
+            Ok((start.elapsed(), 1.0))
+        })
+    })?;
+    Ok([Measured::time(metric, "s", took.as_secs_f64())].into_iter().chain(costs).collect())
 }
