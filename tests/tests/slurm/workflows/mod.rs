@@ -93,17 +93,17 @@ impl Workflows {
         self.try_case(name, text, DEADLINE).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Runs cases at the same time.
+    /// Runs cases at the same time. Those that `hurry` a job back to its node follow one by one, as `hurry` requires.
     #[track_caller]
     fn run_all(&self, cases: &[(&str, &str)]) {
-        let failed: Vec<String> = std::thread::scope(|scope| {
-            let start = |(name, text): &(&'_ str, &'_ str)| {
-                let (name, text) = (name.to_string(), text.to_string());
-                scope.spawn(move || self.try_case(&name, &text, DEADLINE))
-            };
-            let running: Vec<_> = cases.iter().map(start).collect();
-            running.into_iter().filter_map(|case| case.join().unwrap().err()).collect()
+        let run = |&(name, text): &(&str, &str)| self.try_case(name, text, DEADLINE).err();
+        let (alone, together): (Vec<_>, Vec<_>) =
+            cases.iter().partition(|(_, text)| text.contains("hurry ") && !text.contains("reqnodelist="));
+        let mut failed: Vec<String> = std::thread::scope(|scope| {
+            let running: Vec<_> = together.into_iter().map(|case| scope.spawn(move || run(case))).collect();
+            running.into_iter().filter_map(|case| case.join().unwrap()).collect()
         });
+        failed.extend(alone.into_iter().filter_map(run));
         assert!(failed.is_empty(), "{}", failed.join("\n\n"));
         self.site.assert_none_drained().unwrap();
     }
