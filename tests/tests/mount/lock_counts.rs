@@ -7,10 +7,10 @@ use forebay_tests::wait::{self, Seen};
 use forebay_tests::{ClusterSettings, Mounted};
 
 const FILES: u32 = 400;
-/// An idle machine counts 44. A very busy one counts 52, because the log then goes out in small batches.
-const PER_CREATE: f64 = 60.0;
+/// An idle machine counts 44. A busy one counts more, because the log then goes out in small batches.
+const PER_CREATE: f64 = 50.0;
 /// An idle machine counts 93. A third of them fetch the data and wake the runtime, which varies with the load.
-const PER_SMALL_READ: f64 = 140.0;
+const PER_SMALL_READ: f64 = 115.0;
 
 /// Takes a verb, a directory, a number of files and their size.
 const WORK: &str = r#"
