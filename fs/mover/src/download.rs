@@ -5,16 +5,20 @@
 //! and change the times.
 //!
 //! After a failover, two tasks may run the same download. Each stops as soon as it sees that the other has finished,
-//! because users then change the files.
+//! because users then change the files. [`update`] brings a downloaded filesystem to another upload.
+
+mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use forebay_client::{ClientError, Filesystem};
+use forebay_client::{ClientError, Filesystem, wall_clock};
 use forebay_object::Tier;
 use forebay_tier::evict::RUNS_PER_EXCHANGE;
 use forebay_tier::progress::Account;
-use forebay_tier::upload::{DOWNLOAD_XATTR, DOWNLOADED, Kind, Locator, Manifest, Node, Object, SOURCE_XATTR, Tree};
+use forebay_tier::upload::{
+    DOWNLOAD_XATTR, DOWNLOADED, Kind, Locator, Manifest, Node, Object, SOURCE_XATTR, Tree, Update, VERIFIED_XATTR,
+};
 use forebay_types::{ByteRange, Compression, Cred, Errno, Extent, InodeId, Location, ObjectRef, TierId};
 use forebay_wire::cluster::AdminRequest;
 use forebay_wire::meta::{NewContent, NewNode, SetAttr, SetTime, XattrWhen};
@@ -42,8 +46,11 @@ async fn attempt(work: &Work, tier: TierId, key: &str) -> Result<(), TierError> 
     // First, so that a deletion either sees the claim or has removed the manifest by the time it is read.
     claim_upload(work, &repository, false).await?;
     let manifest = match repository.manifest().await {
-        Err(missing @ TierError::Missing { .. }) if work.on_fs("", |fs| state_of(fs).boxed()).await?.is_none() => {
-            repository.remove_claim(work.stores.map().await?.cluster, work.fs).await?;
+        Err(missing @ TierError::Missing { .. }) => {
+            let state = work.on_fs("", |fs| state_of(fs).boxed()).await?;
+            if state.is_none_or(|state| Update::parse(&state).is_some_and(|update| !update.has_begun)) {
+                repository.remove_claim(work.stores.map().await?.cluster, work.fs).await?;
+            }
             return Err(missing);
         }
         manifest => manifest?,
@@ -53,14 +60,23 @@ async fn attempt(work: &Work, tier: TierId, key: &str) -> Result<(), TierError> 
     let (etags, bad_pack) = check_packs(&repository, packs).await?;
     let complete = format!("{key}{DOWNLOADED}");
     let state = work.on_fs("", |fs| claim(fs, key).boxed()).await?;
-    if state.as_deref() == Some(key.as_bytes()) {
+    let directories = BTreeMap::from([(manifest.root, InodeId::ROOT)]);
+    let mut builder =
+        Builder { work, state: key.to_owned(), repository: &repository, tier, tree: &tree, etags, directories };
+    let mut verified_at = None;
+    if let Some(update) = state.as_deref().and_then(Update::parse).filter(|update| update.manifest == key) {
+        // A first download has nothing to lose, but an update would replace readable files.
+        bad_pack.clone().map_or(Ok(()), Err)?;
+        verified_at = Some(wall_clock());
+        update::run(builder, &manifest, update).boxed().await?;
+        work.on_fs("", |fs| set_state(fs, &complete).boxed()).await?;
+    } else if state.as_deref() == Some(key.as_bytes()) {
         set_compression(work, &manifest).await?;
-        let directories = BTreeMap::from([(manifest.root, InodeId::ROOT)]);
-        let mut builder = Builder { work, key, repository: &repository, tier, tree: &tree, etags, directories };
         builder.make_directories().await?;
         builder.make_files(&manifest).await?;
         builder.finish_directories().await?;
         builder.need_unfinished().await?;
+        verified_at = Some(wall_clock());
         work.on_fs("", |fs| set_state(fs, &complete).boxed()).await?;
     } else if state.as_deref() == Some(complete.as_bytes()) {
         work.task.change(|account| account.found_done(manifest.files, manifest.bytes));
@@ -70,13 +86,34 @@ async fn attempt(work: &Work, tier: TierId, key: &str) -> Result<(), TierError> 
         return Err(TierError::Invalid { reason });
     }
     work.on_fs("", |fs| set_attributes(fs, InodeId::ROOT, tree.root()).boxed()).await?;
-    let record = |fs: Filesystem| {
-        let (name, value) = (SOURCE_XATTR.as_bytes(), key.as_bytes());
-        async move { fs.setxattr(&Cred::ROOT, InodeId::ROOT, name, value, XattrWhen::Always).await }.boxed()
-    };
-    work.on_fs("", record).await?;
+    work.on_fs("", |fs| set_root_attribute(fs, SOURCE_XATTR, key).boxed()).await?;
+    if let Some(time) = verified_at.and_then(|time| serde_json::to_string(&time).ok()) {
+        work.on_fs("", |fs| set_root_attribute(fs, VERIFIED_XATTR, &time).boxed()).await?;
+    }
     claim_upload(work, &repository, true).await?;
+    if let Err(error) = release_earlier(work, &repository).boxed().await {
+        tracing::debug!(%error, "the claims on earlier uploads are left to the collector");
+    }
     bad_pack.map_or(Ok(()), Err)
+}
+
+/// Removes the filesystem's claims on other uploads, once this one has all packs that any file or snapshot needs.
+pub(crate) async fn release_earlier(work: &Work, repository: &Repository) -> Result<(), TierError> {
+    let cluster = work.stores.map().await?.cluster;
+    let earlier = repository.others_claimed_by(cluster, work.fs).await?;
+    if earlier.is_empty() {
+        return Ok(());
+    }
+    let own = with_key(work, repository.clone(), &repository.manifest().await?).await?.needed_objects().await?;
+    let referenced = work.on_fs("", |fs| async move { fs.checker().evicted_objects().await }.boxed()).await?;
+    let is_free =
+        |key: &String| own.contains(key) || referenced.binary_search(&forebay_tier::evict::key::digest(key)).is_err();
+    if repository.objects().await?.keys().all(is_free) {
+        for other in earlier {
+            other.remove_claim(cluster, work.fs).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Gives the task's filesystem the key of an encrypted upload, and returns the repository with that key.
@@ -190,7 +227,11 @@ async fn claim(fs: Filesystem, key: &str) -> Result<Option<Bytes>, ClientError> 
 }
 
 async fn set_state(fs: Filesystem, state: &str) -> Result<(), ClientError> {
-    fs.setxattr(&Cred::ROOT, InodeId::ROOT, DOWNLOAD_XATTR.as_bytes(), state.as_bytes(), XattrWhen::Always).await
+    set_root_attribute(fs, DOWNLOAD_XATTR, state).await
+}
+
+async fn set_root_attribute(fs: Filesystem, name: &str, value: &str) -> Result<(), ClientError> {
+    fs.setxattr(&Cred::ROOT, InodeId::ROOT, name.as_bytes(), value.as_bytes(), XattrWhen::Always).await
 }
 
 /// Gives the filesystem the compression of the uploaded one, if this release has it.
@@ -206,8 +247,8 @@ async fn set_compression(work: &Work, manifest: &Manifest) -> Result<(), TierErr
 /// Creates the inodes of a tree.
 struct Builder<'a> {
     work: &'a Work,
-    /// The manifest's key.
-    key: &'a str,
+    /// The root's [`DOWNLOAD_XATTR`] for as long as this task may go on.
+    state: String,
     repository: &'a Repository,
     tier: TierId,
     tree: &'a Tree,
@@ -223,7 +264,7 @@ impl Builder<'_> {
             async move { fs.getxattr(&Cred::ROOT, InodeId::ROOT, DOWNLOAD_XATTR.as_bytes()).await }.boxed()
         };
         match self.work.retry_on_fs("", get).await {
-            Ok(state) if state == self.key.as_bytes() => Ok(()),
+            Ok(state) if state == self.state.as_bytes() => Ok(()),
             Ok(_) | Err(TierError::Filesystem { errno: Errno::NoData, .. }) => {
                 Err(TierError::Filesystem { path: "/".to_owned(), errno: Errno::Again })
             }
@@ -320,45 +361,57 @@ impl Builder<'_> {
 
     /// Creates an inode that is not a directory, with all its names.
     async fn create(&self, fs: Filesystem, node: &Node, extents: &[Extent]) -> Result<(), ClientError> {
-        let (names, inode, root) = (self.tree.names(node.id), &node.inode, Cred::ROOT);
-        let (parent, name) = (self.directories[&names[0].0], names[0].1.as_slice());
-        let special = match inode.kind {
-            Kind::File | Kind::Directory => None,
-            Kind::Symlink => Some(NewNode::Symlink(Bytes::copy_from_slice(&inode.target.0))),
-            Kind::Fifo => Some(NewNode::Fifo),
-            Kind::Socket => Some(NewNode::Socket),
-            Kind::CharDevice => Some(NewNode::CharDevice(inode.rdev)),
-            Kind::BlockDevice => Some(NewNode::BlockDevice(inode.rdev)),
-        };
-        let (first, rest) = extents.split_at(extents.len().min(RUNS_PER_EXCHANGE));
-        let made = match special {
-            Some(special) => fs.create(&root, parent, name, special, inode.mode, false).await?,
-            None => {
-                let (uid, gid, size, sealed) = (inode.uid, inode.gid, inode.size, inode.sealed);
-                let content = NewContent { uid, gid, mtime: inode.mtime.into(), size, extents: first.to_vec(), sealed };
-                fs.mover().import(parent, name, inode.mode, content).await?
-            }
-        };
-        let ino = made.attr.ino;
-        // An earlier attempt has filled the holes up to some point, unless the file is new.
-        let mut filled_to = 0;
-        if !made.created && !rest.is_empty() {
-            let (_, found) = fs.mover().extents_of(ino, ByteRange::new(0, inode.size)).await?;
-            filled_to = found.last().map_or(0, |last| last.range.end());
-        }
-        let rest = &rest[rest.partition_point(|extent| extent.range.end() <= filled_to)..];
-        for extents in rest.chunks(RUNS_PER_EXCHANGE) {
-            let holes = extents.iter().map(|extent| Extent { range: extent.range, location: Location::Hole }).collect();
-            fs.mover().exchange(ino, holes, extents.to_vec().into(), None).await?;
-        }
+        let names = self.tree.names(node.id);
+        let ino =
+            create_inode(&fs, (node, node.inode.mode), extents, (self.directories[&names[0].0], &names[0].1)).await?;
         for (parent, name) in &names[1..] {
-            match fs.link(&root, ino, self.directories[parent], name).await {
+            match fs.link(&Cred::ROOT, ino, self.directories[parent], name).await {
                 Err(ClientError::Posix(Errno::Exists)) => {}
                 linked => linked.map(drop)?,
             }
         }
         set_attributes(fs, ino, node).await
     }
+}
+
+/// Creates an inode that is not a directory, with this mode and one name.
+async fn create_inode(
+    fs: &Filesystem,
+    (node, mode): (&Node, u16),
+    extents: &[Extent],
+    (parent, name): (InodeId, &[u8]),
+) -> Result<InodeId, ClientError> {
+    let (inode, root) = (&node.inode, Cred::ROOT);
+    let special = match inode.kind {
+        Kind::File | Kind::Directory => None,
+        Kind::Symlink => Some(NewNode::Symlink(Bytes::copy_from_slice(&inode.target.0))),
+        Kind::Fifo => Some(NewNode::Fifo),
+        Kind::Socket => Some(NewNode::Socket),
+        Kind::CharDevice => Some(NewNode::CharDevice(inode.rdev)),
+        Kind::BlockDevice => Some(NewNode::BlockDevice(inode.rdev)),
+    };
+    let (first, rest) = extents.split_at(extents.len().min(RUNS_PER_EXCHANGE));
+    let made = match special {
+        Some(special) => fs.create(&root, parent, name, special, mode, false).await?,
+        None => {
+            let (uid, gid, size, sealed) = (inode.uid, inode.gid, inode.size, inode.sealed);
+            let content = NewContent { uid, gid, mtime: inode.mtime.into(), size, extents: first.to_vec(), sealed };
+            fs.mover().import(parent, name, mode, content).await?
+        }
+    };
+    let ino = made.attr.ino;
+    // An earlier attempt has filled the holes up to some point, unless the file is new.
+    let mut filled_to = 0;
+    if !made.created && !rest.is_empty() {
+        let (_, found) = fs.mover().extents_of(ino, ByteRange::new(0, inode.size)).await?;
+        filled_to = found.last().map_or(0, |last| last.range.end());
+    }
+    let rest = &rest[rest.partition_point(|extent| extent.range.end() <= filled_to)..];
+    for extents in rest.chunks(RUNS_PER_EXCHANGE) {
+        let holes = extents.iter().map(|extent| Extent { range: extent.range, location: Location::Hole }).collect();
+        fs.mover().exchange(ino, holes, extents.to_vec().into(), None).await?;
+    }
+    Ok(ino)
 }
 
 /// Sets the owner first, because that clears set-id bits and capabilities.

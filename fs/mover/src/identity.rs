@@ -209,7 +209,7 @@ pub(crate) async fn release(work: &Work, id: TierId) -> Result<(), TierError> {
         fs.removexattr(&Cred::ROOT, InodeId::ROOT, attribute(id).as_bytes()).await.map_err(explain)?;
     }
     if let Some((repository, _)) = download::source_of(&fs, &store).await? {
-        repository.remove_claim(work.stores.map().await?.cluster, work.fs).await?;
+        repository.remove_every_claim(work.stores.map().await?.cluster, work.fs).await?;
     }
     if is_there {
         let locator = Locator::new(&store.url(""), work.stores.map().await?.cluster, work.fs, FsId(0));

@@ -78,6 +78,7 @@ impl Lease {
             | TaskSpec::Job(_)
             | TaskSpec::Import { .. }
             | TaskSpec::Stage(_)
+            | TaskSpec::Download { .. }
             | TaskSpec::Remove { .. } => true,
             TaskSpec::Recall { .. }
             | TaskSpec::Evict { .. }
@@ -86,7 +87,7 @@ impl Lease {
             | TaskSpec::CompactEvicted { .. }
             | TaskSpec::Warm { .. }
             | TaskSpec::Upload { .. }
-            | TaskSpec::Download { .. }
+            | TaskSpec::Own { .. }
             | TaskSpec::ReleaseTier { .. } => false,
         }
     }

@@ -35,6 +35,35 @@ pub const SOURCE_XATTR: &str = "trusted.forebay.source-upload";
 /// Appended to [`DOWNLOAD_XATTR`] before the root opens to users. A repeated download then changes only the root.
 pub const DOWNLOADED: &str = " complete";
 
+/// The attribute of a root directory that a download has filled or updated: a time, as JSON. A file with an earlier
+/// change time has the data of the upload in [`SOURCE_XATTR`].
+pub const VERIFIED_XATTR: &str = "trusted.forebay.source-time";
+
+/// The [`DOWNLOAD_XATTR`] of a downloaded filesystem that is being brought to another upload.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Update<'a> {
+    /// The key of that upload's manifest.
+    pub manifest: &'a str,
+    /// Whether local changes are dropped.
+    pub force: bool,
+    /// Whether the filesystem may have been changed already.
+    pub has_begun: bool,
+}
+
+impl<'a> Update<'a> {
+    /// Returns `None` for the state of a first download.
+    pub fn parse(state: &'a [u8]) -> Option<Self> {
+        let (manifest, flags) = std::str::from_utf8(state).ok()?.rsplit_once(" update")?;
+        Some(Self { manifest, force: flags.contains(" force"), has_begun: flags.contains(" begun") })
+    }
+
+    /// The attribute's value.
+    pub fn text(self) -> String {
+        let (force, begun) = (if self.force { " force" } else { "" }, if self.has_begun { " begun" } else { "" });
+        format!("{} update{force}{begun}", self.manifest)
+    }
+}
+
 /// Why the contents of an upload are invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]

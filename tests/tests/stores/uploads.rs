@@ -189,6 +189,47 @@ fn long_a_file_with_many_extents_is_restored() {
 }
 
 #[test]
+fn a_download_follows_later_uploads_and_keeps_its_hot_data() {
+    let site = Site::start(&format!("{PROJECT} head -c 12M /dev/urandom >large; mkdir -p old/sub; echo x >old/sub/f"));
+    let (data, source) = (format!("{COPY}/data"), "/mnt/forebay/data");
+    let download = |locator: &str, more: &str| format!("fs download copy {locator}{more} {}", site.flags);
+    let recalled = || succeeds(&site.at, "fs recall copy /")["moved_bytes"].as_u64().unwrap();
+    let first = site.upload("one");
+    succeeds(&site.at, &download(&first, ""));
+    site.mount_copy();
+    recalled();
+    let inode = site.shell(&data, "stat -c %i file");
+
+    site.shell(
+        source,
+        "dd if=/dev/urandom of=large bs=4096 seek=5 count=1 conv=notrunc status=none; mv file moved; rm -r old sums link
+        echo file >old; mkdir link; echo new >link/f; chmod 600 evicted; setfacl -k shared; ln evicted second; sync -f .",
+    );
+    let second = site.upload("two");
+    succeeds(&site.at, &download(&second, ""));
+    let is_claimed = |number: &str| site.objects().keys().any(|path| path.parent().unwrap().ends_with(number));
+    assert_eq!(["downloads/1", "downloads/2"].map(is_claimed), [false, true]);
+    site.on_store(&format!("snapshot delete {first}"));
+    fails(&site.at, &format!("snapshot delete {second} {}", site.flags), 2, "filesystem 'copy'");
+    let changed = recalled();
+    assert!(changed > 4096 && changed < 9 * MIB, "{changed}");
+    site.compare("two", &data);
+    assert_eq!(site.shell(&data, "stat -c %i moved"), inode);
+
+    site.shell(source, "echo later >old; sync -f .");
+    let third = site.upload("three");
+    site.shell(&data, "echo mine >local; cp -p old ../was; echo FILE >old; touch -r ../was old; rm ../was; sync -f .");
+    for path in ["data/local", "data/old", "is unchanged"] {
+        fails(&site.at, &download(&third, ""), 2, path);
+    }
+    assert_eq!(site.shell(&data, "cat local old"), "mine\nFILE\n");
+    succeeds(&site.at, &download(&third, " --force"));
+    assert!(recalled() < 4096);
+    site.compare("three", &data);
+    fails(&site.at, &format!("fs download demo {third} {}", site.flags), 2, "no download of this source");
+}
+
+#[test]
 fn long_a_later_upload_sends_only_changes_and_outlives_its_base() {
     let site = Site::start("for n in $(seq 200); do head -c 65536 /dev/urandom >$n; done");
     let first = site.upload("one");

@@ -153,9 +153,10 @@ impl<'a> Collector<'a> {
         }
         if objects.keys().all(|key| self.is_unreferenced(key)) {
             self.work.on_fs("", |fs| Box::pin(download::mark_unclaimed(fs, None))).await?;
-            return repository.remove_claim(self.work.stores.map().await?.cluster, self.work.fs).await;
+            return repository.remove_every_claim(self.work.stores.map().await?.cluster, self.work.fs).await;
         }
-        download::claim_upload(self.work, &repository, true).await
+        download::claim_upload(self.work, &repository, true).await?;
+        Box::pin(download::release_earlier(self.work, &repository)).await
     }
 
     async fn scan(&mut self) -> Result<(), TierError> {

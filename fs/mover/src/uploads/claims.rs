@@ -81,6 +81,22 @@ impl Repository {
         }
     }
 
+    /// Returns the other uploads that a filesystem has claimed, as it does until an update has freed it from them.
+    pub(crate) async fn others_claimed_by(&self, cluster: Uuid, fs: FsId) -> Result<Vec<Self>, TierError> {
+        let (end, listed) = (format!("/{cluster}-{}.1", fs.0), self.list(CLAIMS).await);
+        let listed = listed.or_else(|error| if error.is_transient() { Err(error) } else { Ok(Default::default()) })?;
+        let numbers = listed.keys().filter_map(|name| name.strip_suffix(&end)?.parse::<u32>().ok());
+        Ok(numbers.filter(|number| *number != self.locator.number).map(|number| self.with_number(number)).collect())
+    }
+
+    /// Removes a filesystem's claims on every upload.
+    pub(crate) async fn remove_every_claim(&self, cluster: Uuid, fs: FsId) -> Result<(), TierError> {
+        for other in self.others_claimed_by(cluster, fs).await? {
+            other.remove_claim(cluster, fs).await?;
+        }
+        self.remove_claim(cluster, fs).await
+    }
+
     /// Removes all claims on this upload.
     pub async fn remove_claims(&self) -> Result<(), TierError> {
         let keys = self.claim_keys().await?;

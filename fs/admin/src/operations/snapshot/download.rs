@@ -7,9 +7,11 @@ use clap::Args;
 use forebay_client::{ClientError, Filesystem};
 use forebay_mover::uploads::Repository;
 use forebay_object::Tier;
-use forebay_tier::upload::{DOWNLOAD_XATTR, DOWNLOADED, Locator};
+use forebay_tier::upload::{DOWNLOAD_XATTR, DOWNLOADED, Locator, SOURCE_XATTR, Update};
 use forebay_types::{Cred, Errno, InodeId, TierId};
 use forebay_wire::cluster::AdminRequest;
+use forebay_wire::level::Level;
+use forebay_wire::meta::XattrWhen;
 use forebay_wire::store::{StoreAuth, StoreSettings};
 use forebay_wire::tier::{Progress, TaskSpec};
 
@@ -26,15 +28,18 @@ pub const TIER: &str = forebay_cluster::DOWNLOAD_TIER;
 /// How long a download waits for a look at the manifest. Only the storage hosts need to reach the store.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Create a filesystem from an uploaded snapshot. Data is recalled when it is first read.
+/// Create a filesystem from an uploaded snapshot, or update a downloaded one to another upload. Data is recalled when it is first read.
 #[derive(Args)]
 pub struct Download {
-    /// A name for the new filesystem.
+    /// A name for the new filesystem, or that of the one to update.
     pub name: String,
     #[command(flatten)]
     upload: Box<StoredUpload>,
     #[command(flatten)]
     new: New,
+    /// In an update, drop the changes that were made here since the last download.
+    #[arg(long)]
+    force: bool,
 }
 
 impl Operation for Download {
@@ -54,15 +59,14 @@ impl Operation for Download {
             new.need_same(&cluster, name).await?;
         }
         let work = async |fs: &Filesystem| {
-            if !may_fill(fs, &locator.manifest_key()).await? {
-                return Err(invalid(format!("filesystem '{name}' exists and is not empty: choose another name")));
-            }
+            let manifest = locator.manifest_key();
+            let update = update_of(fs, &locator, &manifest, self.force).await?;
             if let Some(bytes) = self.new.capacity_bytes()
                 && fs.quota().capacity().await? != Some(bytes)
             {
                 return Err(invalid(format!("filesystem '{name}' exists with another capacity: choose another name")));
             }
-            Ok((fs.id().0, fill(connection, fs, &locator, &upload.store).await?, claim_warning(fs).await?))
+            Ok((fs.id().0, fill(connection, fs, (&locator, update), &upload.store).await?, claim_warning(fs).await?))
         };
         let (id, done, unclaimed) = connection.with_filesystem(name, work).await?;
         let warnings = unclaimed.into_iter().chain(connection.tier_access().notice(&locator.root));
@@ -92,28 +96,83 @@ pub(crate) async fn claim_warning(fs: &Filesystem) -> Result<Option<String>, Cli
 async fn fill(
     connection: &Connection,
     fs: &Filesystem,
-    locator: &Locator,
+    (locator, update): (&Locator, Option<Update<'_>>),
     store: &StoreFlags,
 ) -> anyhow::Result<Progress> {
-    let (name, manifest) = (fs.name(), locator.manifest_key());
-
-    let unfinished = || format!("the download is incomplete (run it again, or 'forebay fs delete {name}')");
-    let tier = attach(fs, locator, store).await.with_context(unfinished)?;
-    let spec = TaskSpec::Download { fs: fs.id(), tier, manifest };
-    let done = super::upload::run_with_progress(fs.cluster(), spec, connection).await.with_context(unfinished)?;
-    match fs.removexattr(&Cred::ROOT, InodeId::ROOT, DOWNLOAD_XATTR.as_bytes()).await {
-        Ok(()) | Err(ClientError::Posix(Errno::NoData)) => Ok(done),
+    let (name, manifest, state) = (fs.name(), locator.manifest_key(), DOWNLOAD_XATTR.as_bytes());
+    let download = async {
+        let tier = attach(fs, locator, store).await?;
+        if let Some(update) = update {
+            fs.setxattr(&Cred::ROOT, InodeId::ROOT, state, update.text().as_bytes(), XattrWhen::Always).await?;
+            fs.sync_all().await?;
+        }
+        let spec = TaskSpec::Download { fs: fs.id(), tier, manifest };
+        anyhow::Ok(super::upload::run_with_progress(fs.cluster(), spec, connection).await?)
+    };
+    let done = download.await;
+    if done.is_err() {
+        let left = root_attribute(fs, DOWNLOAD_XATTR).await.unwrap_or_else(|_| Some(String::new()));
+        let has_begun = left.is_some_and(|left| Update::parse(left.as_bytes()).is_none_or(|it| it.has_begun));
+        match update {
+            None => {
+                return done.with_context(|| {
+                    format!("the download is incomplete (run it again, or 'forebay fs delete {name}')")
+                });
+            }
+            Some(_) if has_begun => return done.context("the update is incomplete (run it again)"),
+            Some(_) => {}
+        }
+    }
+    match fs.removexattr(&Cred::ROOT, InodeId::ROOT, state).await {
+        Ok(()) | Err(ClientError::Posix(Errno::NoData)) => {
+            done.with_context(|| format!("filesystem '{name}' is unchanged"))
+        }
         Err(error) => Err(error.into()),
     }
 }
 
-/// Whether the filesystem is empty, or has an unfinished download of this manifest.
-async fn may_fill(fs: &Filesystem, manifest: &str) -> Result<bool, ClientError> {
-    match fs.getxattr(&Cred::ROOT, InodeId::ROOT, DOWNLOAD_XATTR.as_bytes()).await {
-        Ok(state) => Ok(state.strip_suffix(DOWNLOADED.as_bytes()).unwrap_or(&state[..]) == manifest.as_bytes()),
-        Err(ClientError::Posix(Errno::NoData)) => fs.tree().is_empty(InodeId::ROOT).await,
-        Err(error) => Err(error),
+async fn root_attribute(fs: &Filesystem, name: &str) -> Result<Option<String>, ClientError> {
+    match fs.getxattr(&Cred::ROOT, InodeId::ROOT, name.as_bytes()).await {
+        Err(ClientError::Posix(Errno::NoData)) => Ok(None),
+        value => Ok(Some(String::from_utf8_lossy(&value?).into_owned())),
     }
+}
+
+/// Returns `None` if the filesystem is empty, or has an unfinished download of this manifest. Otherwise it must have been
+/// downloaded from an upload of the same filesystem.
+async fn update_of<'a>(
+    fs: &Filesystem,
+    locator: &Locator,
+    manifest: &'a str,
+    force: bool,
+) -> anyhow::Result<Option<Update<'a>>> {
+    let (name, state, source) =
+        (fs.name(), root_attribute(fs, DOWNLOAD_XATTR).await?, root_attribute(fs, SOURCE_XATTR).await?);
+    let is_ours = state.as_ref().is_some_and(|state| state.trim_suffix(DOWNLOADED) == manifest);
+    let source = source.filter(|source| source.starts_with(&locator.key("")));
+    if is_ours || (state.is_none() && source.is_none() && fs.tree().is_empty(InodeId::ROOT).await?) {
+        return Ok(None);
+    }
+    let Some(source) = source else {
+        return Err(invalid(format!(
+            "filesystem '{name}' exists and is not empty, and is no download of this source: choose another name"
+        )));
+    };
+    if fs.cluster().current_level().await? < Level::NEWEST {
+        return Err(invalid(format!("filesystem '{name}' can be updated only after 'forebay cluster upgrade finish'")));
+    }
+    // An update that has not begun, or has reached its end, has left the filesystem at its source.
+    let unfinished = state.as_deref().and_then(|state| match Update::parse(state.as_bytes()) {
+        Some(earlier) => earlier.has_begun.then_some(earlier.manifest),
+        None => Some(state.trim_suffix(DOWNLOADED)).filter(|key| *key != source),
+    });
+    if let Some(other) = unfinished.filter(|other| *other != manifest && !force) {
+        return Err(invalid(format!(
+            "the update of '{name}' to {}/{other} is unfinished: run that again first, or give --force",
+            locator.root
+        )));
+    }
+    Ok(Some(Update { manifest, force, has_begun: unfinished.is_some() }))
 }
 
 /// Attaches the upload's store. If an earlier run has attached it, the flags update its settings.
