@@ -1,5 +1,7 @@
 //! `[cache]`, `[limits]` and `[[prestage]]`: what stays in the hot tier.
 
+use std::path::Path;
+
 use forebay_directive::Uri;
 use serde::{Deserialize, Serialize};
 
@@ -52,13 +54,15 @@ impl Default for Cache {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// Share of the hot tier that one user may pin and prefetch.
+    /// Share of the hot tier that one user may pin and prefetch, or recall at once.
     pub pinned_per_user: Percent,
+    /// Whether users may evict their own files.
+    pub users_evict: bool,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { pinned_per_user: Percent(25) }
+        Self { pinned_per_user: Percent(25), users_evict: true }
     }
 }
 
@@ -68,6 +72,9 @@ impl Default for Limits {
 pub struct Prestage {
     /// The source, as in an `in` line, without substitutions. Required.
     pub source: String,
+    /// Where the source is linked, as the nodes see it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
     /// Globs of the files to include.
     pub include: Vec<String>,
     /// Globs of the files to exclude.
@@ -81,7 +88,7 @@ pub struct Prestage {
 impl Default for Prestage {
     fn default() -> Self {
         let (source, include, exclude) = Default::default();
-        Self { source, include, exclude, refresh: Seconds(86_400), user: "root".into() }
+        Self { source, path: None, include, exclude, refresh: Seconds(86_400), user: "root".into() }
     }
 }
 
@@ -91,9 +98,20 @@ pub(crate) fn check(config: &SiteConfig, refuse: &mut impl FnMut(&str, &str, Str
         refuse("cache", "low", "the low watermark is not below the high one".to_owned(), "lower it, or raise high");
     }
     for entry in &config.prestage {
-        if let Err(error) = Uri::parse(&entry.source.replace('%', "%%")) {
+        let is_path = entry.path.is_none() && entry.source.starts_with('/');
+        if !is_path && let Err(error) = Uri::parse(&entry.source.replace('%', "%%")) {
             let what = format!("source {:?} cannot be used: {error}", entry.source);
             refuse("prestage", "", what, "write source = \"s3://bucket/prefix/\"");
+        }
+        if let Some(path) = entry.path.as_ref().or(is_path.then_some(&entry.source))
+            && (Uri::parse_source(&path.replace('%', "%%")).is_err()
+                || !Path::new(path).starts_with(&config.node.mount))
+        {
+            let what = format!("{path:?} is no plain path below {}", config.node.mount.display());
+            refuse("prestage", "", what, "write it as the nodes see it");
+        }
+        if is_path && !(entry.include.is_empty() && entry.exclude.is_empty()) {
+            refuse("prestage", "", format!("{:?} is read in place", entry.source), "remove include and exclude");
         }
         if entry.refresh.0 == 0 {
             refuse("prestage", "", format!("refresh of {:?} is zero", entry.source), "write at least \"1s\"");

@@ -3,9 +3,10 @@
 use std::ffi::{CStr, c_char, c_int, c_uint};
 
 use crate::dispatch::{Hook, OK, dispatch};
-use crate::numbers;
+use crate::host::{Context, Host};
 use crate::slurm::Slurm;
 use crate::sys::Handle;
+use crate::{numbers, options, shell};
 
 /// Maximum number of `plugstack.conf` arguments that are read.
 const MAX_ARGS: usize = 64;
@@ -71,6 +72,9 @@ unsafe fn enter(hook: Hook, handle: *mut Handle, argc: c_int, argv: *const *cons
         let args = unsafe { arguments(argc, argv) };
         // SAFETY: the caller guarantees that the handle is valid, and `host` does not outlive this call.
         let mut host = unsafe { Slurm::new(handle) };
+        if hook == Hook::InitPostOpt && host.context() == Context::Allocator && options::kept().spec.is_some() {
+            shell::prepare();
+        }
         dispatch(hook, &mut host, &args)
     });
     // Only reading the arguments can have panicked, because `dispatch` catches its own panics.

@@ -4,11 +4,11 @@
 //! refuses invalid directives (`submit`). Before each task on a node, it sets the `FOREBAY_*` variables that Prolog
 //! left in the job's state file, asks the daemon itself if Prolog got no reply, or fails the task with a reason
 //! (`task`). It then adds the bypass library to `LD_PRELOAD` (`bypass`), and applies the job's options (`start`).
-//! `dispatch` routes Slurm's calls to these modules.
+//! The shell of `salloc` gets the variables from the stager (`shell`). `dispatch` routes Slurm's calls to these modules.
 //!
 //! Invariants:
 //!
-//! * Every hook call is synchronous, starts no thread, and keeps no state except the options.
+//! * Every hook call is synchronous, starts no thread, and keeps no state except the options and a fork handler.
 //! * No panic unwinds into C.
 //! * On a node, only the hooks before a task ever fail, because any other failure would drain the node.
 //! * A job that asks for data never runs without it.
@@ -29,6 +29,8 @@ mod host;
 mod numbers;
 #[cfg(any(slurm_headers, test))]
 mod options;
+#[cfg(all(slurm_headers, not(test)))]
+mod shell;
 #[cfg(all(slurm_headers, not(test)))]
 mod slurm;
 #[cfg(any(slurm_headers, test))]

@@ -10,17 +10,22 @@ mod checkpoint;
 mod clone;
 mod datasets;
 mod directories;
+mod in_place;
 mod inspect;
 mod lease;
+mod link;
+mod mirror;
 mod paths;
 mod rest;
 mod segments;
 mod snapshots;
 mod survey;
 mod trees;
+mod update;
 mod view;
 mod workspaces;
 
+pub(crate) use self::update::Update;
 pub(crate) use self::workspaces::parent_path as workspace_parent;
 
 use std::collections::BTreeMap;
@@ -233,6 +238,10 @@ impl ForebayFs {
 #[async_trait]
 impl StagingFs for ForebayFs {
     fn trees(&self) -> &dyn crate::fs::TreeFs {
+        self
+    }
+
+    fn in_place(&self) -> &dyn crate::fs::PathFs {
         self
     }
 

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use forebay_client::ClientError;
 use forebay_control::stager::{QuotaStatus, TierStatus};
 use forebay_wire::access::UserKeys;
-use forebay_wire::activity::{ActivityQuery, ActivityRow};
+use forebay_wire::activity::{ActivityQuery, ActivityRow, Waits};
 use forebay_wire::tier::{LeftOut, TierUser};
 
 use crate::fs::{Filter, FsError, Located};
@@ -37,6 +37,8 @@ pub trait Inspect: Send + Sync {
     async fn activity(&self, query: ActivityQuery) -> Result<(Vec<ActivityRow>, bool), FsError>;
     /// The bytes that deduplication has saved in those rows of [`Self::activity`] that have these ids.
     async fn deduplicated_bytes(&self, rows: Vec<u64>) -> u64;
+    /// The same for the waits.
+    async fn waits(&self, rows: &[u64]) -> Waits;
     /// Whether compute nodes are meant to have credentials instead of the cluster key, as far as that is known.
     async fn are_nodes_confined(&self) -> bool;
     /// Sets or removes a user's own keys for a URL, if there is a `change`. Returns the URLs that have the user's keys.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use forebay_control::text::short_size;
-use forebay_wire::activity::{ActivityRow, Advice, IoCounts, JobIo, SIZE_BOUNDS, Transfers};
+use forebay_wire::activity::{ActivityRow, Advice, IoCounts, JobIo, OperationTime, SIZE_BOUNDS, Transfers, Waits};
 
 /// Fewer requests than this are no reason for advice.
 const MANY_REQUESTS: u64 = 10_000;
@@ -16,6 +16,8 @@ const NODE_REQUESTS: u64 = 1000;
 /// A node is slow if it takes this many times as long as the median node, and [`SLOW_US`] more in all.
 const SLOW_FACTOR: f64 = 3.0;
 const SLOW_US: f64 = 5e6;
+/// An operation that took less than this in all is no reason for advice.
+const LONG_WAIT_US: u64 = 1_000_000;
 
 /// Sums a job's rows. If several users have named the job, the one with the most I/O counts. `staged_bytes` is what
 /// was recalled for a job that has ended.
@@ -33,6 +35,48 @@ pub(crate) fn summarize(job: u32, rows: &[ActivityRow], incomplete: bool, staged
     let found = [small("read", &io.total.read), small("write", &io.total.write), unread, slow];
     io.advice = found.into_iter().flatten().collect();
     Some(io)
+}
+
+/// Splits a job's waiting time by operation, and starts its advice with the largest part.
+pub(crate) fn add_waits(io: &mut JobIo, Waits(calls): Waits) {
+    let IoCounts { read, write, metadata_operations, metadata_time_us, .. } = io.total;
+    let less = |rest: (u64, u64), part: &(u64, u64)| (rest.0.saturating_sub(part.0), rest.1.saturating_sub(part.1));
+    let other = calls.iter().fold((metadata_operations, metadata_time_us), less);
+    let data = [("read", (read.operations, read.time_us)), ("write", (write.operations, write.time_us))];
+    let parts = data.into_iter().chain(Waits::NAMES.into_iter().zip(calls)).chain([("other", other)]);
+    let parts = parts.map(|(name, (requests, time_us))| OperationTime { operation: name.into(), requests, time_us });
+    io.waits = parts.filter(|part| part.requests > 0).collect();
+    io.waits.sort_by_key(|part| std::cmp::Reverse(part.time_us));
+    let Some(OperationTime { operation, requests, time_us }) = io.waits.first().cloned() else { return };
+    if let Some(at) = io.advice.iter().position(|advice| advice.code == format!("small-{operation}s")) {
+        return io.advice[..=at].rotate_right(1);
+    }
+    // Large reads and writes are what a filesystem is for.
+    let is_expected = matches!(operation.as_str(), "read" | "write" | "other") && io.advice.is_empty();
+    if time_us >= LONG_WAIT_US && !is_expected {
+        let percent = (time_us.saturating_mul(100) / io.total.time_us().max(1)).min(100);
+        let text = format!(
+            "{percent}% of the waiting time, {:.1}s, was for {requests} {operation} requests",
+            time_us as f64 / 1e6
+        );
+        io.advice.insert(0, Advice { code: format!("mostly-{operation}"), text, remedy: remedy(&operation).into() });
+    }
+}
+
+fn remedy(operation: &str) -> &'static str {
+    match operation {
+        "read" => "read ahead, or with more processes",
+        "write" => "write with more processes, each to its own file",
+        "stat" => "shorten search paths such as PYTHONPATH, and do not poll for files",
+        "open" | "close" => "keep files open, or pack small files into larger ones",
+        "create" => "write fewer files, and give each node a directory of its own",
+        "list" => "list a directory once, and share the result among the processes",
+        "remove" => "keep temporary files in the job's scratch, which is removed for you",
+        "rename" => "rename within one directory, or write files under their final names",
+        "setattr" => "do not preserve owners, modes and times where you copy files",
+        "fsync" => "sync once at the end of a save, not after each write",
+        _ => "ask an administrator if it happens again",
+    }
 }
 
 fn small(kind: &str, side: &Transfers) -> Option<Advice> {

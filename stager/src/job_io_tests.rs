@@ -35,3 +35,26 @@ fn a_slow_node_is_named_in_printable_text() {
     assert!(codes(&[node("a", 1000), node("b", 9000), node("c", 1000)], true, 0).is_empty());
     assert!(codes(&[node("a", 9000)], false, 0).is_empty());
 }
+
+#[test]
+fn waits_are_split_by_operation_and_advice_starts_with_the_largest() {
+    let report = |stat_us: u64, write_us: u64| {
+        let (mut row, mut waits) = (reads("a", 20_000, 4096, 100), Waits::default());
+        (0..20_000).for_each(|_| row.total.write.record(100, write_us));
+        (0..1000).for_each(|_| waits.record(forebay_wire::activity::Call::Stat, stat_us));
+        (row.total.metadata_operations, row.total.metadata_time_us) = (1001, 1000 * stat_us + 7);
+        let mut io = summarize(7, &[row], false, 0).unwrap();
+        add_waits(&mut io, waits);
+        io
+    };
+    let codes = |io: &JobIo| Vec::from_iter(io.advice.iter().map(|advice| advice.code.clone()));
+    let io = report(7000, 50);
+    let parts = Vec::from_iter(io.waits.iter().map(|part| (part.operation.as_str(), part.requests, part.time_us)));
+    assert_eq!(
+        parts,
+        [("stat", 1000, 7_000_000), ("read", 20_000, 2_000_000), ("write", 20_000, 1_000_000), ("other", 1, 7)]
+    );
+    assert_eq!(codes(&io), ["mostly-stat", "small-reads", "small-writes"]);
+    assert!(io_report(&io).contains("waited 10.0s  stat 7.0s (1000)  read 2.0s"), "{}", io_report(&io));
+    assert_eq!(codes(&report(1, 500)), ["small-writes", "small-reads"]);
+}

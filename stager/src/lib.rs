@@ -21,6 +21,7 @@ mod job_io;
 pub mod journal;
 pub mod metrics;
 pub mod node_faults;
+pub mod own_files;
 pub mod path_rules;
 pub mod perform;
 pub mod program;

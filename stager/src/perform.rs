@@ -5,6 +5,8 @@ mod batch;
 mod checkpoints;
 mod datasets;
 mod holds;
+mod links;
+mod paths;
 pub(crate) mod tasks;
 
 pub(crate) use self::checkpoints::random_task;
@@ -50,6 +52,8 @@ pub struct Performer {
     removal_slots: Semaphore,
     holds: holds::Holds,
     access: forebay_site_config::TierAccess,
+    /// Where the nodes mount the filesystem, without a `/` at the end.
+    mount: String,
     batches: batch::Batches,
     /// A job waits for its release however well all else works.
     pub(crate) release_outage: Outage,
@@ -114,6 +118,7 @@ impl Performer {
             removal_slots: Semaphore::new(CONCURRENT_TREES),
             holds: holds::Holds::default(),
             access: Default::default(),
+            mount: String::new(),
             batches: batch::Batches::default(),
             release_outage: Outage::default(),
         }
@@ -123,6 +128,12 @@ impl Performer {
     #[must_use]
     pub fn with_access(self, access: forebay_site_config::TierAccess) -> Self {
         Self { access, ..self }
+    }
+
+    /// Sets the mount point that users' paths start with.
+    #[must_use]
+    pub fn with_mount(self, mount: &str) -> Self {
+        Self { mount: mount.trim_end_matches('/').to_owned(), ..self }
     }
 
     /// Takes over the dataset holds of the journal's records.
@@ -165,6 +176,7 @@ impl Performer {
             | Action::UserComment { .. }
             | Action::Comment { .. } => self.in_slurm(action).await,
             Action::AwaitJournal => Ok(Answer::Done),
+            Action::UseInPlace(inode) => Ok(Answer::Dataset(inode)),
             Action::Run { task, view, uid, gid, work } => {
                 self.run_task(task, &view, (uid, gid), work, stop, report).await
             }
@@ -175,7 +187,7 @@ impl Performer {
                 {
                     tracing::debug!(uri, number, problem.text, "a generation has failed its check");
                 }
-                let (uri, warnings) = if write {
+                let (uri, warnings) = if write || uri.starts_with('/') {
                     (uri, Vec::new())
                 } else {
                     Box::pin(self.with_generation(&uri, damaged, &user)).await?
@@ -184,7 +196,12 @@ impl Performer {
                 Ok(Answer::Probed(Probed { warnings, ..probed }))
             }
             Action::FindWorkspace { workspace, uid, gid } => {
-                Box::pin(self.find_workspace(&workspace, &tier_user(uid, gid).await?)).await.map(Answer::Workspace)
+                let user = tier_user(uid, gid).await?;
+                let path = Box::pin(self.find_workspace(&workspace, &user)).await?;
+                match Box::pin(self.probe_path(&format!("{}{path}", self.mount), &user)).await {
+                    Err(problem) if problem.class != FaultClass::User => Err(problem),
+                    probed => Ok(Answer::Workspace(path, probed.ok())),
+                }
             }
             Action::Clone { view, uid, gid, source } => {
                 let is_input = matches!(source, CloneSource::Input { .. });
@@ -381,7 +398,10 @@ impl Performer {
         patterns: (Vec<String>, Vec<String>),
         write: bool,
     ) -> Result<Probed, Problem> {
-        // The site's access rules are for tiers. In a snapshot, the files' own permissions decide.
+        // The site's access rules are for tiers. At a path or in a snapshot, the files' own permissions decide.
+        if uri.starts_with('/') && !write {
+            return Box::pin(self.probe_path(uri, &user)).await;
+        }
         if let Some((name, path)) = split_snapshot(uri).filter(|_| !write) {
             let _slot = self.probe_slots.acquire().await;
             let found = async { Ok(self.fs.probe_snapshot(name, path, user).await) };
@@ -400,16 +420,6 @@ impl Performer {
             self.fs.probe_part(&at, user, filter, write).await
         };
         let Found { file, files, bytes, pin, left_out } = found.map_err(|error| problem_of(&error, doing))?;
-        Ok(Probed {
-            tier: at.tier,
-            prefix: at.prefix,
-            file,
-            files,
-            bytes,
-            pin,
-            left_out,
-            snapshot: None,
-            warnings: Vec::new(),
-        })
+        Ok(Probed { file, files, bytes, left_out, ..Probed::new(at.tier, at.prefix, pin) })
     }
 }

@@ -130,6 +130,7 @@ async fn serve(
         .with_node_faults(node_faults)
         .with_workspaces(workspaces)
         .with_purging(purging)
+        .with_own_files(crate::own_files::OwnFiles::new(config, fs.clone()))
         .with_mailer(slurm)
         .with_s3_keys(crate::s3_keys::UserKeys::new(&config.s3, fs.clone()))
         .with_journal(&config.store.journal)

@@ -6,6 +6,7 @@
 mod keys;
 mod network;
 mod slots;
+mod users;
 mod waits;
 
 use std::os::unix::fs::PermissionsExt;
@@ -33,6 +34,7 @@ use crate::health::Probes;
 use crate::inspect::Inspect;
 use crate::job_io;
 use crate::node_faults::NodeFaults;
+use crate::own_files::OwnFiles;
 use crate::path_rules::Failures;
 use crate::perform::{Performer, tier_user};
 use crate::purge::Purging;
@@ -82,6 +84,7 @@ struct Service {
     workspaces: Option<Arc<Workspaces>>,
     purging: Option<Arc<Purging>>,
     s3_keys: Option<Arc<UserKeys>>,
+    own_files: Option<Arc<OwnFiles>>,
     path_rules: Failures,
     probes: Probes,
 }
@@ -123,6 +126,7 @@ impl Server {
                 workspaces,
                 purging,
                 s3_keys,
+                own_files: None,
                 path_rules,
                 probes,
             },
@@ -154,6 +158,13 @@ impl Server {
     #[must_use]
     pub fn with_purging(mut self, purging: Arc<Purging>) -> Self {
         self.service.purging = Some(purging);
+        self
+    }
+
+    /// Lets the server answer users' `forebay fs recall`, `fs evict`, `status` and `top`.
+    #[must_use]
+    pub fn with_own_files(mut self, own_files: Arc<OwnFiles>) -> Self {
+        self.service.own_files = Some(own_files);
         self
     }
 
@@ -298,9 +309,9 @@ impl Service {
         {
             request = Err(refusal);
         }
-        let reply = match request {
+        let reply = match async { users::acting(caller, request?).await }.await {
             Err(reply) => *reply,
-            Ok(request) => tokio::select! {
+            Ok((caller, request)) => tokio::select! {
                 reply = self.serve(caller, request) => reply,
                 () = hangup(stream) => return Ok(None),
             },
@@ -339,6 +350,12 @@ impl Service {
                 let Some(keys) = &self.s3_keys else { return to_reply(None, false) };
                 return keys.serve(uid, request).await.unwrap_or_else(|error| unreachable_fs(&error));
             }
+            StagerRequest::As { .. } => return users::not_root(),
+            request @ (StagerRequest::Transfer(_) | StagerRequest::Overview | StagerRequest::Activity { .. }) => {
+                return self.own_files((uid, gid), request).await;
+            }
+            StagerRequest::In(request) => LoopRequest::In(request),
+            StagerRequest::Variables { job } => LoopRequest::Variables(job),
             StagerRequest::ListKeys => return self.own_keys(uid, None).await,
             StagerRequest::SetKeys { url, keys } => return self.own_keys(uid, Some((url, keys))).await,
             StagerRequest::Gate { job, until } => LoopRequest::Gate(job, until),
@@ -446,6 +463,8 @@ impl Service {
         if !written.is_empty() {
             io.deduplicated_bytes = self.inspector.as_ref()?.deduplicated_bytes(written).await;
         }
+        let own: Vec<u64> = rows.iter().filter(|row| row.uid == io.uid).map(|row| row.id).collect();
+        job_io::add_waits(&mut io, self.inspector.as_ref()?.waits(&own).await);
         Some(Box::new(io))
     }
 
@@ -483,6 +502,8 @@ fn to_reply(reply: Option<LoopReply>, one: bool) -> StagerReply {
     match reply {
         None => refused(8, "E-STOPPING", "the stager is stopping; try again"),
         Some(LoopReply::Refused(refusal)) => StagerReply::Refused(refusal),
+        Some(LoopReply::Staged(path)) => StagerReply::Staged(path),
+        Some(LoopReply::Variables(all)) => StagerReply::Variables(all),
         Some(LoopReply::Gate(is_open)) => StagerReply::Gate { is_open },
         Some(LoopReply::CheckFigures { .. } | LoopReply::Copy(..)) => {
             refused(2, "E-CALL-MALFORMED", "the request has no such reply")

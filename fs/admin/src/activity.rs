@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A row stays in a sample for this long after its last I/O: 5 minutes.
-const WINDOW_MS: u64 = 300_000;
+pub const WINDOW_MS: u64 = 300_000;
 /// A row that has not been reported for this long is idle.
 const ACTIVE_MS: u64 = REPORT_INTERVAL_MS * 3 / 2;
 

@@ -12,12 +12,14 @@ mod error;
 pub mod exit;
 pub mod filesystem;
 pub mod job;
+pub mod link;
 pub mod selftest;
 mod sessions;
 pub mod snapshot;
 mod task;
 pub mod tier;
 pub mod values;
+pub mod workspace;
 
 use indicatif::{HumanBytes, ProgressBar};
 use schemars::JsonSchema;
@@ -49,6 +51,11 @@ pub trait Frontend: Send + Sync {
 
     /// The name that events show before `user@node`.
     fn acts_for(&self) -> Option<String>;
+
+    /// The name and id of the user whom operations are confined to. They then have no key, and go through the stager.
+    fn user(&self) -> Option<(String, u32)> {
+        None
+    }
 
     /// Returns a progress bar for bytes.
     fn progress_bar(&self) -> ProgressBar {

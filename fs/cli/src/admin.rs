@@ -52,6 +52,9 @@ enum TokenCommand {
         /// Confine it to this organization.
         #[arg(long, value_name = "NAME")]
         org: Option<String>,
+        /// Let it act as this user, for the user's jobs, datasets, links, workspaces and files.
+        #[arg(long, value_name = "NAME", conflicts_with_all = ["role", "org"])]
+        user: Option<String>,
     },
     /// List the tokens.
     List,
@@ -151,7 +154,12 @@ async fn serve(connection: &Connection, trial: Option<PathBuf>, output: &Output)
 
 async fn token(connection: &Connection, tokens: &Tokens, command: TokenCommand, output: &Output) -> anyhow::Result<()> {
     match command {
-        TokenCommand::Create { name, role, org } => {
+        TokenCommand::Create { name, user: Some(user), .. } => {
+            let secret = tokens.create_for(&name, &user)?;
+            output
+                .print(&json!({ "name": name, "role": Role::User, "user": user, "token": secret }), || secret.clone());
+        }
+        TokenCommand::Create { name, role, org, .. } => {
             let mut organization = None;
             if let Some(org) = &org {
                 let cluster = connection.cluster()?;
@@ -165,15 +173,16 @@ async fn token(connection: &Connection, tokens: &Tokens, command: TokenCommand, 
         TokenCommand::List => {
             let all = tokens.list()?;
             let org = |one: &Token| one.organization.clone().map(|organization| organization.name);
+            let user = |one: &Token| one.user.clone().map(|(name, _)| name);
             let value: Value = all
                 .iter()
-                .map(|one| json!({ "name": one.name, "role": one.role, "organization": org(one), "created_ms": one.created_ms }))
+                .map(|one| json!({ "name": one.name, "role": one.role, "organization": org(one), "user": user(one), "created_ms": one.created_ms }))
                 .collect();
-            let mut rows = vec![vec!["NAME".to_owned(), "ROLE".to_owned(), "ORG".to_owned()]];
-            rows.extend(
-                all.iter()
-                    .map(|one| vec![one.name.clone(), one.role.name().to_owned(), org(one).unwrap_or("-".into())]),
-            );
+            let mut rows = vec![["NAME", "ROLE", "ORG", "USER"].map(str::to_owned).to_vec()];
+            rows.extend(all.iter().map(|one| {
+                let [org, user] = [org(one), user(one)].map(|name| name.unwrap_or("-".into()));
+                vec![one.name.clone(), one.role.name().to_owned(), org, user]
+            }));
             output.print(&value, || table(&rows));
         }
         TokenCommand::Revoke { name } => {

@@ -132,6 +132,11 @@ fn moved(verb: &'static str) -> impl Fn(&Moved) -> String {
     move |done| {
         let summary =
             format!("{verb}: {} files, {} ({} moved)", done.files, bytes(done.bytes), bytes(done.moved_bytes));
+        let others = done
+            .others_files
+            .filter(|files| *files > 0)
+            .map(|files| format!("; {files} files of other users stay as they are"));
+        let summary = summary + &others.unwrap_or_default();
         done.left_out.iter().flatten().fold(summary, |text, entries| format!("{text}\n{entries}"))
     }
 }

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use forebay_admin::operations::Connection;
-use forebay_admin::operations::job::{Cancel, Discard, JobOperation, Keep, Redirect, Report, Retry, Status};
+use forebay_admin::operations::job::{
+    Cancel, Discard, JobOperation, Keep, Redirect, Report, Retry, Status, Until, Wait,
+};
 use forebay_admin::operations::tier::credentials;
 use forebay_admin::operations::{invalid, values};
 use forebay_control::client::{ClientError, JobId, Printed, StagerClient, print};
@@ -18,6 +20,9 @@ use crate::output::Output;
 /// How long `job gate --wait` waits, and how often it asks. Slurm runs it again.
 const GATE_WAIT: (Duration, Duration) = (Duration::from_secs(600), Duration::from_secs(1));
 
+/// The shell of `salloc` waits for `job env`.
+const ENV_TIMEOUT: Duration = Duration::from_secs(30);
+
 #[derive(Subcommand)]
 pub enum Command {
     /// Validate a job script's directives, sources and destinations without submitting it.
@@ -26,16 +31,24 @@ pub enum Command {
         script: PathBuf,
     },
     Status(Status),
-    /// Wait until a job's inputs are ready, or its outputs are delivered.
-    Wait {
-        /// Slurm's job id, or a task as in 1234_7. An array's id waits for all its tasks.
+    Wait(Wait),
+    /// Stage one more input for a running job or allocation, wait for it, and print its path.
+    In {
+        /// The source and its keys, as in an `in` directive: s3://bucket/set/ as=more include=*.tar
+        #[arg(required = true)]
+        words: Vec<String>,
+        /// Exit with code 7 after this many seconds. The work goes on.
+        #[arg(long, value_name = "SECONDS", value_parser = values::seconds)]
+        timeout: Option<u64>,
+        /// Slurm's job id.
+        #[arg(long, env = "SLURM_JOB_ID")]
         job: JobId,
-        /// What to wait for.
-        #[arg(long = "for", value_enum, default_value_t = Until::Ready)]
-        until: Until,
-        /// Longest wait, in seconds.
-        #[arg(long, value_name = "SECONDS", value_parser = values::seconds, default_value_t = 3600)]
-        timeout: u64,
+    },
+    /// Print a job's FOREBAY_* variables for a shell to evaluate.
+    Env {
+        /// Slurm's job id.
+        #[arg(env = "SLURM_JOB_ID")]
+        job: JobId,
     },
     /// Deliver files of a running job as they are now. They may be changed as soon as the command has returned.
     Out {
@@ -137,23 +150,6 @@ impl KeysCommand {
     }
 }
 
-#[derive(Clone, Copy, clap::ValueEnum)]
-pub enum Until {
-    /// Inputs are ready.
-    Ready,
-    /// Outputs are delivered.
-    Out,
-}
-
-impl From<Until> for WaitFor {
-    fn from(until: Until) -> Self {
-        match until {
-            Until::Ready => Self::Ready,
-            Until::Out => Self::Out,
-        }
-    }
-}
-
 /// Returns an existing path as an absolute one, and anything else as it is.
 fn in_scratch(path: String) -> String {
     let is_named = path.split('/').next().is_some_and(|first| first.contains(':'));
@@ -182,7 +178,15 @@ pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow
     let printed = match command {
         Command::Check { script } => stager.check(&script),
         Command::Status(status) => status.send(&stager).map(printed),
-        Command::Wait { job, until, timeout } => stager.wait_for(job, until.into(), Duration::from_secs(timeout)),
+        Command::Wait(Wait { job, until, timeout }) => stager.wait_for(job, until.into(), Duration::from_secs(timeout)),
+        Command::In { words, timeout, job } => {
+            let (directive, timeout) =
+                (format!("in {}", words.join(" ")), timeout.map_or(Duration::MAX, Duration::from_secs));
+            stager.with_plain_id(job, |job| stager.add_input(job, &directive, timeout)).map(printed)
+        }
+        Command::Env { job } => stager
+            .with_plain_id(job, |job| stager.call_within(StagerRequest::Variables { job }, ENV_TIMEOUT))
+            .map(printed),
         Command::Out { path, destination, is_async, overwrite, job } => {
             let (path, wait) = (in_scratch(path), !is_async);
             let request = OutRequest { path, destination, overwrite, wait, ..OutRequest::default() };

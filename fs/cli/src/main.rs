@@ -19,6 +19,7 @@ mod fs;
 mod fsck;
 mod interrupt;
 mod job;
+mod links;
 mod local;
 mod output;
 mod scrub;
@@ -57,7 +58,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Show the health of hosts, drives, filesystems and sessions.
+    /// Show the health of hosts, drives, filesystems and sessions. Users get a summary, and their own jobs.
     Status {
         /// Show every host, shard, drive and session.
         #[arg(long, short)]
@@ -85,7 +86,7 @@ enum Command {
         #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
         interval: Option<u64>,
     },
-    /// Show which jobs, users or nodes cause the load.
+    /// Show which jobs, users or nodes cause the load. Users see their own.
     Top(top::Arguments),
     /// Create a cluster, and manage its hosts, drives and settings.
     #[command(subcommand)]
@@ -114,6 +115,7 @@ enum Command {
     /// Stage data ahead of jobs, and list, pin and evict datasets.
     #[command(subcommand)]
     Dataset(dataset::Command),
+    Link(forebay_admin::operations::link::Link),
     /// Create, extend, share and delete directories that outlive jobs.
     #[command(subcommand)]
     Workspace(workspace::Command),
@@ -155,6 +157,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
     match command {
         Command::Job(command) => job::run(&connection, command, output),
         Command::Dataset(command) => dataset::run(&connection, command, output),
+        Command::Link(link) => links::run(&connection, &link, output),
         Command::Workspace(command) => workspace::run(&connection, command, output),
         Command::Local(command) => local::run(&connection, command, output),
         Command::Block(command) => block::run(command, output).map(|()| 0),
@@ -190,6 +193,7 @@ fn run(arguments: Arguments, output: &Output) -> anyhow::Result<u8> {
                     Command::Dev(arguments) => dev::run(arguments, output).await,
                     Command::Job(_)
                     | Command::Dataset(_)
+                    | Command::Link(_)
                     | Command::Workspace(_)
                     | Command::Local(_)
                     | Command::Block(_) => {

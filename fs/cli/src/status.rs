@@ -3,6 +3,7 @@
 pub(crate) mod alerts;
 mod background;
 pub(crate) mod redundancy;
+mod user;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,6 +28,9 @@ const DETAIL_TIMEOUT: Duration = Duration::from_secs(1);
 type Capacities = BTreeMap<FsId, Option<(u64, u64)>>;
 
 pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> anyhow::Result<()> {
+    if connection.is_users()? {
+        return user::run(connection, output);
+    }
     let cluster = connection.cluster()?;
     let ClusterReply::Status(status) = cluster.ask(&ClusterRequest::Status).await? else {
         anyhow::bail!("unexpected reply from the cluster to Status");
@@ -44,6 +48,7 @@ pub async fn run(connection: &Connection, verbose: bool, output: &Output) -> any
         anyhow::bail!("{cause}; {}", upgrade::OUTAGE_REMEDY);
     }
     value["health"] = json!(judged.health);
+    value["capacity"] = json!(judged.capacity);
     value["racks"] = json!(judged.racks);
     value["background"] = json!(judged.background);
     value["weakest_geometry"] = json!(judged.redundancy.as_ref().and_then(|state| state.weakest_geometry.as_ref()));
@@ -264,6 +269,13 @@ fn as_text(
             if spare == 1 { "host" } else { "hosts" }
         ),
     ];
+    lines.extend(judged.capacity.map(|it| {
+        let [free, total, granted, silent, reserved] =
+            [it.free_bytes, it.total_bytes, it.granted_bytes, it.silent_granted_bytes, it.reserved_bytes].map(bytes);
+        format!(
+            "space   {free} free of {total} usable; {granted} granted, {silent} to silent nodes; {reserved} reserved"
+        )
+    }));
     lines.extend(map.has_warm_drives().then(|| format!("warm    {}", space(DriveClass::Warm))));
     lines.extend(background::racks(judged));
     let leaderless = map.shards.iter().filter(|shard| leader(status, shard.id).is_none()).count();

@@ -6,9 +6,11 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use forebay_admin::activity::{self, GroupBy, Sample, Usage};
-use forebay_admin::operations::Connection;
+use forebay_admin::operations::{Connection, invalid, job};
 use forebay_admin::rates::{self, HostRates, Latency};
 use forebay_client::Cluster;
+use forebay_control::client::StagerClient;
+use forebay_control::stager::{StagerReply, StagerRequest};
 use forebay_net::call_cluster;
 use forebay_program::console::printable;
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
@@ -20,6 +22,7 @@ use crate::output::{Output, bytes, table};
 
 /// Timeout for a host's counters, and for a newer map.
 const HOST_TIMEOUT: Duration = Duration::from_secs(2);
+const STAGER_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -75,9 +78,30 @@ struct Figures {
     hosts: Vec<HostRates>,
 }
 
+/// Where the figures come from.
+enum Source {
+    Cluster(Cluster),
+    /// For a user, who gets no counters of hosts.
+    Stager(StagerClient),
+}
+
 impl Figures {
     /// Fetches new figures. The hosts' rates are those since `before`.
-    async fn fetch(cluster: &Cluster, before: &[HostStats]) -> anyhow::Result<Self> {
+    async fn fetch(source: &Source, before: &[HostStats]) -> anyhow::Result<Self> {
+        let cluster = match source {
+            Source::Cluster(cluster) => cluster,
+            Source::Stager(stager) => {
+                let (stager, request) = (stager.clone(), StagerRequest::Activity { within_ms: activity::WINDOW_MS });
+                let call = move || stager.call_within(request, STAGER_TIMEOUT);
+                return match tokio::task::spawn_blocking(call).await?? {
+                    StagerReply::Activity(own) => {
+                        let sample = Sample { rows: own.rows, truncated: own.truncated, silent_hosts: Vec::new() };
+                        Ok(Self { sample, ..Self::default() })
+                    }
+                    other => Err(job::refusal(other, "I/O").into()),
+                };
+            }
+        };
         let mut calls = JoinSet::new();
         for host in &cluster.map().await?.hosts {
             let peer = cluster.peer(&host.address);
@@ -169,15 +193,22 @@ fn host_cells(HostRates { name, load, .. }: &HostRates) -> Vec<String> {
 
 pub async fn run(connection: &Connection, arguments: Arguments, output: &Output) -> anyhow::Result<()> {
     let (view, interval) = (arguments.by, Duration::from_secs(arguments.interval));
-    let cluster = connection.cluster()?;
-    cluster.refresh().await?;
-    let mut figures = Figures::fetch(&cluster, &[]).await?;
+    let source = if !connection.is_users()? {
+        let cluster = connection.cluster()?;
+        cluster.refresh().await?;
+        Source::Cluster(cluster)
+    } else if view == View::Host {
+        return Err(invalid("the hosts' counters need the cluster key: choose another --by".into()));
+    } else {
+        Source::Stager(connection.stager()?)
+    };
+    let mut figures = Figures::fetch(&source, &[]).await?;
     if !arguments.once && !output.is_json() && std::io::stdout().is_terminal() && std::io::stdin().is_terminal() {
-        return screen::show(cluster, figures, view, interval).await;
+        return screen::show(source, figures, view, interval).await;
     }
     if view == View::Host {
         tokio::time::sleep(interval).await;
-        figures = Figures::fetch(&cluster, &figures.counters).await?;
+        figures = Figures::fetch(&source, &figures.counters).await?;
     }
     output.print(&figures.as_json(view), || format!("{}\n\n{}", table(&figures.cells(view)), figures.note()));
     Ok(())

@@ -1,153 +1,44 @@
 //! `forebay workspace`: directories with a size and a lifetime, through the stager.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use forebay_admin::operations::Connection;
+use forebay_admin::operations::workspace::{self as operations, WorkspaceOperation};
 use forebay_control::stager::{StagerReply, StagerRequest};
 use forebay_control::text::short_duration;
-use forebay_control::workspace::{Share, ShareAccess, WorkspaceChange, WorkspaceRequest, WorkspaceStatus};
+use forebay_control::workspace::{Share, ShareAccess, WorkspaceStatus};
 use forebay_program::console::printable;
 
 use crate::output::{Output, bytes, table};
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Create a workspace, and print its path.
-    Create {
-        #[command(flatten)]
-        target: Target,
-        /// The most that it may hold, as in 500GiB.
-        #[arg(long, value_parser = forebay_admin::operations::values::size)]
-        size: u64,
-        #[command(flatten)]
-        lifetime: Lifetime,
-    },
-    /// List your workspaces and those that are shared with you; root sees all.
-    List,
-    /// Let a workspace expire later, or change its size.
-    Extend {
-        #[command(flatten)]
-        target: Target,
-        /// The most that it may hold from now on.
-        #[arg(long, value_parser = forebay_admin::operations::values::size)]
-        size: Option<u64>,
-        #[command(flatten)]
-        lifetime: Lifetime,
-    },
-    /// Let another user or a group read a workspace, or write it too.
-    Share {
-        #[command(flatten)]
-        target: Target,
-        /// The user who gets access.
-        #[arg(long, required_unless_present = "group", conflicts_with = "group")]
-        user: Option<String>,
-        /// The group that gets access.
-        #[arg(long)]
-        group: Option<String>,
-        /// Allow writing.
-        #[arg(long, conflicts_with = "remove")]
-        write: bool,
-        /// End the access instead.
-        #[arg(long)]
-        remove: bool,
-    },
-    /// Let a workspace expire now. It can be restored during the site's grace period.
-    Delete {
-        #[command(flatten)]
-        target: Target,
-        /// Remove its files at once. This cannot be undone.
-        #[arg(long)]
-        purge: bool,
-    },
-    /// Bring back a workspace that has expired or was deleted.
-    Restore {
-        #[command(flatten)]
-        target: Target,
-        #[command(flatten)]
-        lifetime: Lifetime,
-    },
-    /// Copy a source of a cold tier into a new directory of a workspace, and wait for it.
-    In {
-        #[command(flatten)]
-        target: Target,
-        /// The source, as in an `in` directive.
-        url: String,
-        /// The new directory [default: the last component of the source].
-        #[arg(long)]
-        path: Option<String>,
-    },
-    /// Deliver a workspace to a cold tier, and wait for it.
-    Out {
-        #[command(flatten)]
-        target: Target,
-        /// The destination, as in an `out` directive.
-        url: String,
-        /// Deliver only this file or directory.
-        #[arg(long, default_value = "", hide_default_value = true)]
-        path: String,
-        /// Also replace objects that did not come from this workspace.
-        #[arg(long)]
-        overwrite: bool,
-    },
-    /// Have a workspace delivered when it expires. Its files are not removed before that.
-    Archive {
-        #[command(flatten)]
-        target: Target,
-        /// The destination, or none.
-        url: String,
-    },
-}
-
-#[derive(Args)]
-pub struct Target {
-    /// The workspace's name.
-    name: String,
-    /// Its owner, if that is not you: one of your groups, as in @lab. Root can also name a user.
-    #[arg(long, value_name = "@GROUP|USER")]
-    owner: Option<String>,
-}
-
-#[derive(Args)]
-pub struct Lifetime {
-    /// How long from now it lasts, as in 12h or 30d [default: the site's].
-    #[arg(long = "lifetime", value_name = "DURATION", value_parser = forebay_admin::operations::values::duration)]
-    seconds: Option<u64>,
-}
-
-fn request(command: Command) -> WorkspaceRequest {
-    let (Target { name, owner }, change) = match command {
-        Command::List => return WorkspaceRequest::List,
-        Command::Create { target, size, lifetime } => {
-            (target, WorkspaceChange::Create { size_bytes: size, lifetime_s: lifetime.seconds })
-        }
-        Command::Extend { target, size, lifetime } => {
-            (target, WorkspaceChange::Extend { size_bytes: size, lifetime_s: lifetime.seconds })
-        }
-        Command::Share { target, user, group, write, remove } => {
-            let access = match (remove, write) {
-                (true, _) => ShareAccess::None,
-                (false, false) => ShareAccess::Read,
-                (false, true) => ShareAccess::Write,
-            };
-            let is_group = group.is_some();
-            (target, WorkspaceChange::Share(Share { name: user.or(group).unwrap_or_default(), is_group, access }))
-        }
-        Command::In { target, url, path } => {
-            let path = path.unwrap_or_else(|| url.trim_end_matches('/').rsplit('/').next().unwrap_or_default().into());
-            (target, WorkspaceChange::In { url, path })
-        }
-        Command::Out { target, url, path, overwrite } => (target, WorkspaceChange::Out { path, url, overwrite }),
-        Command::Archive { target, url } => (target, WorkspaceChange::Archive { url: (url != "none").then_some(url) }),
-        Command::Delete { target, purge } => (target, WorkspaceChange::Delete { purge }),
-        Command::Restore { target, lifetime } => (target, WorkspaceChange::Restore { lifetime_s: lifetime.seconds }),
-    };
-    WorkspaceRequest::Change { owner, name, change }
+    Create(operations::Create),
+    List(operations::List),
+    Extend(operations::Extend),
+    Share(operations::Share),
+    Delete(operations::Delete),
+    Restore(operations::Restore),
+    In(operations::In),
+    Out(operations::Out),
+    Archive(operations::Archive),
 }
 
 pub fn run(connection: &Connection, command: Command, output: &Output) -> anyhow::Result<u8> {
     let (creates, purges) =
-        (matches!(command, Command::Create { .. }), matches!(command, Command::Delete { purge: true, .. }));
-    let resizes = matches!(command, Command::Extend { size: Some(_), .. });
-    let workspaces = match connection.stager()?.call(StagerRequest::Workspace(request(command)))? {
+        (matches!(command, Command::Create(_)), matches!(&command, Command::Delete(it) if it.purge));
+    let resizes = matches!(&command, Command::Extend(it) if it.size.is_some());
+    let request = match command {
+        Command::Create(it) => it.request(),
+        Command::List(it) => it.request(),
+        Command::Extend(it) => it.request(),
+        Command::Share(it) => it.request(),
+        Command::Delete(it) => it.request(),
+        Command::Restore(it) => it.request(),
+        Command::In(it) => it.request(),
+        Command::Out(it) => it.request(),
+        Command::Archive(it) => it.request(),
+    };
+    let workspaces = match connection.stager()?.call(StagerRequest::Workspace(request))? {
         StagerReply::Workspaces(workspaces) => workspaces,
         other => {
             let printed = forebay_control::client::print(&other, None);

@@ -9,7 +9,7 @@ use forebay_wire::cluster::{
     AdminRequest, ClusterError, ClusterReply, ClusterRequest, ClusterStatus, Heartbeat, ReplicaStatus,
 };
 use forebay_wire::compat::Request;
-use forebay_wire::details::{BackgroundWork, ClusterDetails, DriveSpace};
+use forebay_wire::details::{BackgroundWork, ClusterDetails};
 use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, DriveClass, DriveHealth, DriveState, FsEntry, HostEntry, HostState};
 
@@ -178,7 +178,7 @@ impl Cluster {
     pub fn tick(&mut self, now_ms: u64) -> Batch {
         let mut stores = Batch::default();
         self.sessions.expire(now_ms, &mut stores);
-        self.grants.retain(|session| self.sessions.get(session).is_some());
+        self.review_grants(now_ms, &mut stores);
         self.snapshots.expire_upload_holds(now_ms, &mut stores);
         let is_serving = self.level() >= Level::SERVING;
         if is_serving {
@@ -217,7 +217,8 @@ impl Cluster {
         let full = reports.values().filter(|stats| is_full(stats, 0)).map(|stats| stats.drive);
         let unwell = self.map.drives.iter().filter(|drive| drive.health != DriveHealth::Well).map(|drive| drive.id);
         let avoided: BTreeSet<DriveId> = full.chain(unwell).collect();
-        let conditions = Conditions { racks: self.extensions.racks.clone(), reports, avoided };
+        let mut conditions =
+            Conditions { racks: self.extensions.racks.clone(), reports, avoided, stuck: BTreeSet::new() };
         if self.rebuilds.tick(now_ms, &mut self.map, &conditions) {
             return true;
         }
@@ -230,6 +231,7 @@ impl Cluster {
         {
             return false;
         }
+        conditions.stuck = self.rebuilds.stuck_groups(now_ms, &self.map);
         if !conditions.racks.is_empty() && racks::spread_groups(&mut self.map, &conditions) > 0 {
             return true;
         }
@@ -347,12 +349,8 @@ impl Cluster {
                 Ok(ClusterReply::Mounts(self.sessions.mounts(now_ms, entry.map_or("", |entry| entry.given_name()))))
             }
             ClusterRequest::Details => Ok(ClusterReply::Details(Box::new(self.details()))),
-            ClusterRequest::Space => Ok(ClusterReply::Space(DriveSpace::of(&self.map, self.drives.values().flatten()))),
-            ClusterRequest::WarmSpace => Ok(ClusterReply::Space(DriveSpace::of_class(
-                &self.map,
-                DriveClass::Warm,
-                self.drives.values().flatten(),
-            ))),
+            ClusterRequest::Space => Ok(ClusterReply::Space(self.space(now_ms, DriveClass::Hot))),
+            ClusterRequest::WarmSpace => Ok(ClusterReply::Space(self.space(now_ms, DriveClass::Warm))),
             ClusterRequest::Status => Ok(ClusterReply::Status(Box::new(ClusterStatus {
                 map: self.map.clone(),
                 drives: self.drives.values().flatten().cloned().collect(),
@@ -382,6 +380,8 @@ impl Cluster {
             | ClusterRequest::Activity(_)
             | ClusterRequest::ReportDeduplicated(_)
             | ClusterRequest::Deduplicated(_)
+            | ClusterRequest::ReportWaits(_)
+            | ClusterRequest::Waits(_)
             | ClusterRequest::Scrub { .. } => Err(ClusterError::Invalid {
                 reason: "this request is served by each host, not the cluster group".into(),
             }),

@@ -80,12 +80,14 @@ pub struct Printed {
 pub struct StagerClient {
     socket: PathBuf,
     route: Option<Route>,
+    /// The name and id of the user for whom root asks.
+    user: Option<(String, u32)>,
 }
 
 impl StagerClient {
     /// Creates a client for the socket at `path`.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { socket: path.into(), route: None }
+        Self { socket: path.into(), route: None, user: None }
     }
 
     /// Uses the network, if there is a `route`, whenever the socket does not answer.
@@ -94,13 +96,25 @@ impl StagerClient {
         Self { route, ..self }
     }
 
+    /// Has the stager serve every request as this user, if there is one. Only root may do that.
+    #[must_use]
+    pub fn acting_as(self, user: Option<(String, u32)>) -> Self {
+        Self { user, ..self }
+    }
+
+    /// The user whom the stager takes for the caller.
+    pub fn uid(&self) -> u32 {
+        self.user.as_ref().map_or_else(|| nix::unistd::geteuid().as_raw(), |(_, uid)| *uid)
+    }
+
     /// Sends a request and waits for the reply.
     pub fn call(&self, request: StagerRequest) -> Result<StagerReply, ClientError> {
         let own_wait = match &request {
             StagerRequest::Wait { timeout_ms, .. } => Duration::from_millis(*timeout_ms),
-            StagerRequest::Out(_) | StagerRequest::Workspace(_) | StagerRequest::Purge(_) => {
-                Duration::from_secs(24 * 3600)
-            }
+            StagerRequest::Out(_)
+            | StagerRequest::Workspace(_)
+            | StagerRequest::Purge(_)
+            | StagerRequest::Transfer(_) => Duration::from_secs(24 * 3600),
             _ => Duration::ZERO,
         };
         self.call_within(request, REPLY_TIMEOUT.saturating_add(own_wait))
@@ -129,6 +143,9 @@ impl StagerClient {
     }
 
     fn exchange(&self, mut request: StagerRequest, wait_limit: Duration) -> std::io::Result<Vec<u8>> {
+        if let Some((user, uid)) = self.user.clone() {
+            request = StagerRequest::As { user, uid, request: Box::new(request) };
+        }
         let line_of =
             |request| serde_json::to_string(&StagerCall { version: VERSION, request }).map(|call| call + "\n");
         let mut stream = match (self.connect(&request, wait_limit), &self.route) {
@@ -222,11 +239,22 @@ pub fn print(reply: &StagerReply, until: Option<WaitFor>) -> Printed {
             let text = if urls.is_empty() { "you have no own keys, so the site's apply\n".into() } else { lines };
             Printed { exit_code: 0, text, json: json(&serde_json::json!({ "urls": urls })) }
         }
+        StagerReply::Staged(path) => {
+            Printed { exit_code: 0, text: printable(path) + "\n", json: json(&serde_json::json!({ "path": path })) }
+        }
+        StagerReply::Variables(all) => {
+            let export =
+                |(name, value): (&String, &String)| format!("export {name}='{}'\n", value.replace('\'', r"'\''"));
+            Printed { exit_code: 0, text: all.iter().map(export).collect(), json: json(all) }
+        }
         // Their commands format these themselves.
         StagerReply::Workspaces(_)
         | StagerReply::Purge(_)
         | StagerReply::S3Keys { .. }
         | StagerReply::Tiers(_)
+        | StagerReply::Transferred(_)
+        | StagerReply::Overview(_)
+        | StagerReply::Activity(_)
         | StagerReply::Quota(_)
         | StagerReply::Dataset(_)
         | StagerReply::Verdict(_) => Printed { exit_code: 0, text: json(reply), json: json(reply) },
@@ -297,6 +325,8 @@ fn write_left_out(out: &mut String, left_out: &[LeftOut]) {
 fn write_input_notes(out: &mut String, input: &InputStatus) {
     if let Some(snapshot) = &input.snapshot {
         let _ = writeln!(out, "     {}", snapshot_line(snapshot));
+    } else if let Some(version) = &input.version {
+        let _ = writeln!(out, "     version {}", printable(version));
     }
     write_left_out(out, &input.left_out);
     if let Some(problem) = &input.problem {
@@ -343,7 +373,8 @@ fn phase(phase: JobPhase) -> String {
     json(&phase).trim_matches('"').to_owned()
 }
 
-fn jobs_text(jobs: &[JobStatus]) -> String {
+/// Formats jobs as `forebay job status` does.
+pub fn jobs_text(jobs: &[JobStatus]) -> String {
     if let [job] = jobs {
         return one(job);
     }

@@ -12,5 +12,6 @@ pub mod reached;
 pub mod remote;
 pub mod stager;
 pub mod text;
+pub mod user;
 pub mod view;
 pub mod workspace;

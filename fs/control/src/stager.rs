@@ -141,6 +141,29 @@ pub enum StagerRequest {
     Purge(forebay_wire::purge::PurgeRequest),
     /// A request about the caller's keys of the S3 gateway.
     S3Keys(forebay_wire::access::OwnS3Keys),
+    /// Serve a request as if a user had sent it; root only.
+    As {
+        /// The user's name, which must still have this id.
+        user: String,
+        uid: u32,
+        request: Box<StagerRequest>,
+    },
+    /// Recall or evict the caller's own files. The reply comes at the end.
+    Transfer(crate::user::Transfer),
+    /// The cluster's health.
+    Overview,
+    /// The caller's recent I/O.
+    Activity {
+        /// Only what has changed within this many milliseconds.
+        within_ms: u64,
+    },
+    /// Stage one more input. The reply is the refusal [`GOES_ON`] until it is staged.
+    In(crate::user::InRequest),
+    /// A job's `FOREBAY_*` variables.
+    Variables {
+        /// Slurm's job id.
+        job: u32,
+    },
 }
 
 impl StagerRequest {
@@ -288,6 +311,16 @@ pub enum StagerReply {
         /// The new or deleted key, or all, without secrets.
         keys: Vec<forebay_wire::access::S3Key>,
     },
+    /// Reply to [`StagerRequest::Transfer`].
+    Transferred(crate::user::Transferred),
+    /// Reply to [`StagerRequest::Overview`].
+    Overview(crate::user::Overview),
+    /// Reply to [`StagerRequest::Activity`].
+    Activity(forebay_wire::activity::ActivityRows),
+    /// Reply to [`StagerRequest::In`]: the input's path on compute nodes.
+    Staged(String),
+    /// Reply to [`StagerRequest::Variables`].
+    Variables(BTreeMap<String, String>),
 }
 
 /// Why a request was refused; decides the exit code of `forebay job`.
@@ -451,6 +484,9 @@ pub struct InputStatus {
     /// The snapshot that it is in, for a `snapshot://` source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<InputSnapshot>,
+    /// The id of the version that the job reads. A path has one only in a link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
     /// Why the job goes without it, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,

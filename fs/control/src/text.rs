@@ -28,6 +28,12 @@ pub fn short_duration(seconds: u64) -> String {
     }
 }
 
+/// Formats seconds since 1970 to the minute, in UTC.
+pub fn short_date(seconds: u64) -> String {
+    let time = DateTime::from_timestamp(seconds.try_into().unwrap_or(i64::MAX), 0);
+    time.map_or_else(|| "-".to_owned(), |time| time.format("%Y-%m-%dT%H:%MZ").to_string())
+}
+
 /// Returns the line that names an input's snapshot in a status or a report.
 pub fn snapshot_line(snapshot: &InputSnapshot) -> String {
     let mut line = format!("snapshot {}, id {}", printable(&snapshot.name), snapshot.id);
@@ -64,6 +70,13 @@ pub fn io_report(io: &JobIo) -> String {
     }
     let (others, time) = (total.metadata_operations, seconds(total.metadata_time_us));
     let _ = writeln!(out, " io   {others} other requests, {time:.1}s");
+    if !io.waits.is_empty() {
+        let _ = write!(out, " io   waited {:.1}s", seconds(total.time_us()));
+        for part in &io.waits {
+            let _ = write!(out, "  {} {:.1}s ({})", part.operation, seconds(part.time_us), part.requests);
+        }
+        out.push('\n');
+    }
     if io.incomplete {
         out.push_str(" io   a part may be missing: not every storage host gave its counts\n");
     }

@@ -1,5 +1,6 @@
 //! The requests of `forebay workspace` to the stager, and their replies.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A request about workspaces.
@@ -49,7 +50,7 @@ pub enum WorkspaceChange {
         /// Seconds until it expires again; `None` for the site's default.
         lifetime_s: Option<u64>,
     },
-    /// Copy a source of a cold tier to a new path in it.
+    /// [`Self::InWith`] without options.
     In {
         /// The source.
         url: String,
@@ -69,10 +70,30 @@ pub enum WorkspaceChange {
         /// The destination; `None` for no archive.
         url: Option<String>,
     },
+    /// Copy a source of a cold tier to a directory in it, or update that copy.
+    InWith {
+        /// The source.
+        url: String,
+        path: String,
+        options: InOptions,
+    },
+}
+
+/// What `workspace in` copies, replaces and removes.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct InOptions {
+    /// Globs of the files to include.
+    pub include: Vec<String>,
+    /// Globs of the files to exclude.
+    pub exclude: Vec<String>,
+    /// Whether files that were changed or created in the workspace are replaced.
+    pub overwrite: bool,
+    /// Whether unchanged copies of files that the source no longer has are removed.
+    pub delete: bool,
 }
 
 /// The access of a user or a group to a workspace.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 pub struct Share {
     /// The user's or the group's name.
     pub name: String,
@@ -83,7 +104,7 @@ pub struct Share {
 }
 
 /// What a share allows.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ShareAccess {
     /// Nothing, which ends the share.
@@ -95,7 +116,7 @@ pub enum ShareAccess {
 }
 
 /// A workspace, as users see it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
 pub struct WorkspaceStatus {
     pub name: String,
     /// Its owner's name.

@@ -9,6 +9,7 @@ use forebay_cache::{ByInode, SparseMutex};
 use forebay_fuse::abi::{NodeId, Opcode, Reply};
 use forebay_fuse::{Context, Errno};
 use forebay_types::InodeId;
+use forebay_wire::activity::Call;
 use rustc_hash::FxHashMap;
 
 use crate::Accounting;
@@ -106,7 +107,7 @@ impl Traffic {
             },
             (_, Ok(Reply::Written(bytes))) => (Work::Write((*bytes).into()), (*bytes).into()),
             (_, Ok(Reply::Copied(bytes))) => (Work::Write(*bytes), 0),
-            _ => (Work::Metadata, 0),
+            (opcode, _) => (Work::Metadata(call_of(opcode)), 0),
         };
         crate::io_limit::LIMITS.charge((at.caller().pid, at.caller().uid), bytes);
         if bytes > 0 {
@@ -117,4 +118,20 @@ impl Traffic {
             accounting.count((at.caller().pid, at.caller().uid), path, work, at.service_time());
         }
     }
+}
+
+fn call_of(opcode: Opcode) -> Option<Call> {
+    use Opcode as O;
+    Some(match opcode {
+        O::Lookup | O::GetAttr | O::Statx | O::Access | O::ReadLink | O::GetXattr | O::ListXattr => Call::Stat,
+        O::Open => Call::Open,
+        O::Create | O::MkNod | O::MkDir | O::Symlink | O::Link | O::TmpFile => Call::Create,
+        O::OpenDir | O::ReadDir | O::ReadDirPlus => Call::List,
+        O::Unlink | O::RmDir => Call::Remove,
+        O::Rename | O::Rename2 => Call::Rename,
+        O::SetAttr | O::SetXattr | O::RemoveXattr | O::Fallocate => Call::SetAttr,
+        O::Flush => Call::Close,
+        O::Fsync | O::FsyncDir | O::SyncFs => Call::Fsync,
+        _ => return None,
+    })
 }

@@ -34,14 +34,20 @@ use super::transfer::Subject;
 use super::walk::{self, Found, WalkOptions, holder};
 
 /// Evicts a file, or everything below a directory.
-pub(crate) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>, tier: TierId) -> Result<(), TierError> {
+pub(crate) async fn run(
+    work: &Work,
+    root: InodeId,
+    range: Option<ByteRange>,
+    tier: TierId,
+    how: WalkOptions,
+) -> Result<(), TierError> {
     let attr = walk::root(work, root).await?;
     if attr.kind == FileKind::Directory {
         check_no_hold_above(work, root).await?;
     }
     let range = range.unwrap_or(ByteRange::between(0, u64::MAX));
     let evictor = &Evictor::new(work, tier, None);
-    let how = WalkOptions { respect_holds: true, ..WalkOptions::ROOT };
+    let how = WalkOptions { respect_holds: true, ..how };
     let walked = walk::each(work, attr, how, |found| Box::pin(visit(evictor, found, range))).await;
     evictor.flush().await;
     evictor.session.close().await;

@@ -348,6 +348,7 @@ pub fn fs_of(spec: &TaskSpec) -> FsId {
         | TaskSpec::Upload { fs, .. }
         | TaskSpec::Download { fs, .. }
         | TaskSpec::ReleaseTier { fs, .. }
+        | TaskSpec::Own { fs, .. }
         | TaskSpec::Remove { fs, .. } => *fs,
         TaskSpec::Stage(staging) => staging.fs,
         TaskSpec::Job(task) => task.place().0,
@@ -373,13 +374,15 @@ async fn run(work: &Work, spec: TaskSpec) -> Result<(), TierError> {
             import::run(work, staging).await
         }
         TaskSpec::Stage(staging) => import::run(work, *staging).await,
-        TaskSpec::Recall { root, range, .. } => {
-            if range.is_none() {
-                evict::note_recall(work, root).await;
+        TaskSpec::Recall { root, range, .. } => recall::run(work, root, range, walk::WalkOptions::ROOT).await,
+        TaskSpec::Evict { root, range, tier, .. } => evict::run(work, root, range, tier, walk::WalkOptions::ROOT).await,
+        TaskSpec::Own { root, range, user, evict_to, .. } => {
+            let how = walk::WalkOptions::own(user);
+            match evict_to {
+                Some(tier) => Box::pin(evict::run(work, root, range, tier, how)).await,
+                None => Box::pin(recall::run(work, root, range, how)).await,
             }
-            recall::run(work, root, range).await
         }
-        TaskSpec::Evict { root, range, tier, .. } => evict::run(work, root, range, tier).await,
         TaskSpec::ApplyPolicy { free_bytes, .. } => evict::apply_policy(work, DriveClass::Hot, free_bytes).await,
         TaskSpec::Warm { step, .. } => match step {
             WarmStep::Demote(root) => Box::pin(warm::demote(work, root)).await,

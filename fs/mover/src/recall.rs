@@ -21,13 +21,12 @@ use forebay_tier::hashes::{BLOCK_MIN_BYTES, Hashes, Seen};
 use forebay_tier::origin::{self, Origin, Tracked};
 use forebay_tier::recall::{
     PART_MAX_BYTES, Part, RemainingRanges, StripeQueue, cold_bytes, part_bytes, plan, shares_stripe,
-    verified_part_bytes,
+    verified_part_bytes, zero_runs,
 };
 use forebay_types::{
     Attr, ByteRange, Cred, Errno, Extent, FileKind, Geometry, InodeId, LifetimeClass, ObjectRef, limits,
 };
-use forebay_wire::tier::Donor;
-use forebay_wire::tier::TierError;
+use forebay_wire::tier::{Donor, SPARSE_XATTR, TierError};
 use futures::future::FutureExt;
 use futures::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
@@ -56,6 +55,9 @@ const HASHED_MAX_BYTES: u64 = 256 << 20;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Recall {
     donors: Vec<Donor>,
+    /// Whether zeros become holes.
+    #[serde(default)]
+    is_sparse: bool,
 }
 
 /// A range of a file to recall.
@@ -76,6 +78,7 @@ struct RecallItem<'a> {
     ino: InodeId,
     range: ByteRange,
     piece_of: Option<usize>,
+    is_sparse: bool,
     /// What it has read of an imported object that has no hashes yet.
     seen: Mutex<Option<Seen>>,
     exchanges: AtomicU64,
@@ -89,17 +92,32 @@ impl RecallItem<'_> {
 }
 
 /// Recalls a file, or everything below a directory.
-pub(crate) async fn run(work: &Work, root: InodeId, range: Option<ByteRange>) -> Result<(), TierError> {
+pub(crate) async fn run(
+    work: &Work,
+    root: InodeId,
+    range: Option<ByteRange>,
+    how: WalkOptions,
+) -> Result<(), TierError> {
     let attr = walk::root(work, root).await?;
+    // The note makes everything below count as used, so only its owner may leave one.
+    if range.is_none() && (!how.only_own || attr.uid == how.cred.uid) {
+        super::evict::note_recall(work, root).await;
+    }
+    let is_sparse = attr.kind == FileKind::Directory && attr.xattrs && {
+        let list = |fs: Filesystem| async move { fs.listxattr(&Cred::ROOT, root).await };
+        work.retry_on_fs("", list).await?.iter().any(|name| name == SPARSE_XATTR.as_bytes())
+    };
     let range = range.unwrap_or(ByteRange::between(0, u64::MAX));
-    promote::run(work, attr, range).boxed().await?;
+    promote::run(work, attr, range, how.clone()).boxed().await?;
     let (donors, large) = (&share::donors(work, &attr).await?, &LargeFiles::default());
+    let how = &how;
     let produce = |queue: Queue<ColdRange>| async move {
         let queue = &queue;
         let visit = |found: Found| enqueue(work, found, range, donors, large, queue).boxed();
-        walk::each(work, attr, WalkOptions::ROOT, visit).await
+        walk::each(work, attr, how.clone(), visit).await
     };
-    let walked = spread::run(work, Recall { donors: donors.clone() }, &|piece| large.done(piece), produce).await;
+    let walked =
+        spread::run(work, Recall { donors: donors.clone(), is_sparse }, &|piece| large.done(piece), produce).await;
     large.finish(work).await;
     walked
 }
@@ -163,8 +181,16 @@ pub(crate) async fn ranges(work: &Work, recall: &Recall, ranges: Vec<ColdRange>)
     let mut sharing = Vec::new();
     for ColdRange { path, ino, range, is_whole, piece_of } in ranges {
         let counted = if piece_of.is_some() { work.found_piece(range.len) } else { work.found(range.len) };
-        let file =
-            RecallItem { path, ino, range, piece_of, seen: Mutex::default(), exchanges: AtomicU64::new(0), counted };
+        let file = RecallItem {
+            path,
+            ino,
+            range,
+            piece_of,
+            is_sparse: recall.is_sparse,
+            seen: Mutex::default(),
+            exchanges: AtomicU64::new(0),
+            counted,
+        };
         let unless_shared = async move {
             if is_whole && share::from_donors(file.subject(work), range.len, &recall.donors).await {
                 file.counted.finish();
@@ -327,10 +353,24 @@ async fn fetch(
         }
     }
     let _writing = stores.writes.acquire().await;
-    let pieces = part.ranges().map(|range| range.offset).zip(data).collect();
-    let written = fs.mover().write_recalled(subject.ino, LifetimeClass::Dataset, pieces).await;
+    let (mut pieces, mut holes) = (Vec::new(), Vec::new());
+    for (offset, data) in part.ranges().map(|range| range.offset).zip(data) {
+        let whole = ByteRange::new(offset, data.len() as u64);
+        for (run, is_zero) in if file.is_sparse { zero_runs(offset, &data) } else { vec![(whole, false)] } {
+            let start = (run.offset - offset) as usize;
+            if is_zero {
+                holes.push(run)
+            } else {
+                pieces.push((run.offset, data.slice(start..start + run.len as usize)))
+            }
+        }
+    }
+    let written = match pieces.is_empty() {
+        true => Ok(Written::default()),
+        false => fs.mover().write_recalled(subject.ino, LifetimeClass::Dataset, pieces).await,
+    };
     let written = match written {
-        Ok(written) => written,
+        Ok(written) => written.with_holes(&holes),
         Err(error) => return Err(subject.work.explain(fs, subject.path, error).await),
     };
     let left = known.next().map(|left| Origin { blake3, ..left });
@@ -338,7 +378,7 @@ async fn fetch(
     let Some(attr) = exchanged else { return Ok(Moved::LookAgain) };
     known.exchanged(&attr, left.as_ref());
     file.exchanges.fetch_add(1, Ordering::Relaxed);
-    file.counted.add(part.bytes(), part.bytes());
+    file.counted.add(part.bytes(), part.bytes() - holes.iter().map(|hole| hole.len).sum::<u64>());
     Ok(Moved::Done)
 }
 

@@ -6,7 +6,7 @@ use forebay_client::Listing;
 use forebay_tier::hold;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
 use forebay_wire::meta::DirEntry;
-use forebay_wire::tier::TierError;
+use forebay_wire::tier::{TierError, TierUser};
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, StreamExt};
 use tokio::sync::mpsc;
@@ -43,11 +43,18 @@ pub(crate) struct WalkOptions {
     pub respect_holds: bool,
     /// Whether directories have the [mode of their copy](copy_mode), in place of their own.
     pub for_copy: bool,
+    /// Whether to skip other users' files, and the directories that `cred` cannot read.
+    pub only_own: bool,
 }
 
 impl WalkOptions {
     /// Everything, as it is.
-    pub const ROOT: Self = Self { cred: Cred::ROOT, respect_holds: false, for_copy: false };
+    pub const ROOT: Self = Self { cred: Cred::ROOT, respect_holds: false, for_copy: false, only_own: false };
+
+    /// The files of one user. Root has all.
+    pub fn own(user: TierUser) -> Self {
+        Self { only_own: user.uid != 0, cred: Cred::of_user(user.uid, user.gid, user.groups), ..Self::ROOT }
+    }
 }
 
 /// A directory on the walk's stack.
@@ -102,6 +109,7 @@ async fn walk(
                 }
                 Err(error) => work.failed(error),
             },
+            Some(found) if how.only_own && found.attr.uid != how.cred.uid => {}
             Some(found) => drop(sender.send(found).await),
             None => {}
         }
@@ -179,6 +187,7 @@ async fn fill(work: &Work, how: &WalkOptions, level: &mut Level) {
     match work.retry_on_fs(&level.found.path, read).await {
         Ok((entries, rest)) => (level.page, level.rest) = (entries.into(), rest),
         Err(error) if is_gone(&error) => {}
+        Err(TierError::Filesystem { errno: Errno::Access, .. }) if how.only_own => {}
         Err(error) => work.failed(error),
     }
 }

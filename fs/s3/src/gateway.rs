@@ -76,7 +76,7 @@ impl Gateway {
             tokio::time::sleep(Duration::from_millis(REPORT_INTERVAL_MS)).await;
             let recent_ms = std::mem::replace(&mut since, Instant::now()).elapsed().as_millis() as u64;
             for rows in self.usage.changes(&node, recent_ms).chunks(ROWS_PER_MESSAGE) {
-                self.cluster.report_activity(rows.to_vec(), Vec::new()).await;
+                self.cluster.report_activity(rows.to_vec(), Vec::new(), Vec::new()).await;
             }
         }
     }

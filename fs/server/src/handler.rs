@@ -143,6 +143,11 @@ impl Inner {
                 self.activity.record_deduplicated(&saved);
                 ClusterReply::Done { epoch: self.member().map_or(Epoch::default(), |member| member.map.get().epoch) }
             }
+            ClusterRequest::ReportWaits(waits) => {
+                self.activity.record_waits(&waits);
+                ClusterReply::Done { epoch: self.member().map_or(Epoch::default(), |member| member.map.get().epoch) }
+            }
+            ClusterRequest::Waits(ids) => ClusterReply::Waits(self.activity.waits(&ids)),
             ClusterRequest::Deduplicated(ids) => ClusterReply::Deduplicated(self.activity.deduplicated(&ids)),
             ClusterRequest::Join { map, you } => match self.join(*map, you, None).await {
                 Ok(epoch) => ClusterReply::Done { epoch },

@@ -39,6 +39,7 @@ fn service_of(request: &Enclosed) -> Option<Service> {
                 | C::GrantSpace(_)
                 | C::ReportLoss { .. }
                 | C::ReportActivity(_)
+                | C::ReportWaits(_)
                 | C::ReportDeduplicated(_))
         ),
     })

@@ -23,6 +23,7 @@ pub fn uses(spec: &TaskSpec, of: FsId, fenced: TierId) -> bool {
         TaskSpec::Evict { fs, .. } | TaskSpec::ApplyPolicy { fs, .. } | TaskSpec::CompactEvicted { fs, .. } => {
             *fs == of
         }
+        TaskSpec::Own { fs, evict_to, .. } => *fs == of && evict_to.is_some(),
         TaskSpec::Warm { fs, step } => *fs == of && matches!(step, WarmStep::Evict(_)),
         TaskSpec::Recall { .. } | TaskSpec::Remove { .. } | TaskSpec::Collect { .. } | TaskSpec::ReleaseTier { .. } => {
             false

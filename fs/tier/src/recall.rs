@@ -142,6 +142,25 @@ pub fn cold_bytes(extents: &[Extent]) -> u64 {
     extents.iter().filter(|extent| matches!(extent.location, Location::Object(_))).map(|extent| extent.range.len).sum()
 }
 
+/// The aligned blocks of zeros that a sparse recall leaves out.
+pub const HOLE_BYTES: u64 = 64 << 10;
+
+/// Divides the data at `offset` of a file into runs of blocks, each with whether it has only zeros.
+pub fn zero_runs(offset: u64, data: &[u8]) -> Vec<(ByteRange, bool)> {
+    let (mut runs, mut at) = (Vec::<(ByteRange, bool)>::new(), 0);
+    while at < data.len() {
+        let start = offset + at as u64;
+        let len = (HOLE_BYTES - start % HOLE_BYTES).min((data.len() - at) as u64);
+        let is_zero = data[at..at + len as usize].iter().all(|byte| *byte == 0);
+        match runs.last_mut() {
+            Some((last, was_zero)) if *was_zero == is_zero => last.len += len,
+            _ => runs.push((ByteRange::new(start, len), is_zero)),
+        }
+        at += len as usize;
+    }
+    runs
+}
+
 #[cfg(test)]
 #[path = "recall_tests.rs"]
 mod tests;

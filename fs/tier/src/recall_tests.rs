@@ -130,3 +130,13 @@ proptest! {
         prop_assert_eq!(parts.iter().map(Part::bytes).sum::<u64>(), cold_bytes(&extents));
     }
 }
+
+#[test]
+fn zeros_become_holes_by_aligned_blocks() {
+    let mut data = vec![0; 4 * HOLE_BYTES as usize];
+    data[HOLE_BYTES as usize] = 1;
+    let [first, second] = [HOLE_BYTES, 2 * HOLE_BYTES];
+    let ends = [(10, first, true), (first, second, false), (second, 4 * HOLE_BYTES + 10, true)];
+    assert_eq!(zero_runs(10, &data), ends.map(|(start, end, is_zero)| (ByteRange::between(start, end), is_zero)));
+    assert_eq!(zero_runs(10, &[]), []);
+}

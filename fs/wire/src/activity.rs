@@ -107,6 +107,60 @@ impl IoCounts {
     }
 }
 
+/// The kinds of requests, other than reads and writes, that a job's report tells apart.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Call {
+    Stat,
+    Open,
+    Create,
+    List,
+    Remove,
+    Rename,
+    SetAttr,
+    Close,
+    Fsync,
+}
+
+/// The number of requests and their time in microseconds, for each [`Call`].
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct Waits(pub [(u64, u64); Call::Fsync as usize + 1]);
+
+impl Waits {
+    /// The names in a report.
+    pub const NAMES: [&str; 9] = ["stat", "open", "create", "list", "remove", "rename", "setattr", "close", "fsync"];
+
+    /// Counts one request.
+    pub fn record(&mut self, call: Call, time_us: u64) {
+        let (requests, sum_us) = &mut self.0[call as usize];
+        (*requests, *sum_us) = (*requests + 1, *sum_us + time_us);
+    }
+
+    /// Adds `other` to these counts.
+    pub fn add(&mut self, other: &Self) {
+        self.combine(other, u64::saturating_add);
+    }
+
+    /// Keeps the later of two copies of the same counts.
+    pub fn catch_up(&mut self, other: &Self) {
+        self.combine(other, u64::max);
+    }
+
+    fn combine(&mut self, other: &Self, with: fn(u64, u64) -> u64) {
+        self.0.iter_mut().zip(other.0).for_each(|(own, other)| *own = (with(own.0, other.0), with(own.1, other.1)));
+    }
+}
+
+/// The time that a job has waited for one kind of request.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, JsonSchema)]
+pub struct OperationTime {
+    /// `read`, `write`, `stat`, `open`, `create`, `list`, `remove`, `rename`, `setattr`, `close`, `fsync` or `other`.
+    pub operation: String,
+    /// Number of requests.
+    pub requests: u64,
+    /// Their total time, in microseconds.
+    pub time_us: u64,
+}
+
 /// The I/O of one user in one job on one mount.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct ActivityRow {
@@ -165,7 +219,10 @@ pub struct JobIo {
     /// The written bytes that deduplication found stored already.
     #[serde(default)]
     pub deduplicated_bytes: u64,
-    /// What could make the job faster.
+    /// The waiting time by operation, the largest first.
+    #[serde(default)]
+    pub waits: Vec<OperationTime>,
+    /// What could make the job faster, starting with the operation that took the most time.
     pub advice: Vec<Advice>,
 }
 

@@ -234,6 +234,10 @@ pub enum ClusterRequest {
     BucketModes,
     /// List the sessions of a filesystem's mounts, the dormant ones too. Returns [`ClusterReply::Mounts`].
     Mounts(FsId),
+    /// Report the waits in rows of [`Self::ReportActivity`], by their ids.
+    ReportWaits(Vec<(u64, crate::activity::Waits)>),
+    /// Get the waits in rows that [`Self::Activity`] has returned. Returns [`ClusterReply::Waits`].
+    Waits(Vec<u64>),
 }
 
 /// An administrative change to the cluster.
@@ -504,6 +508,8 @@ pub enum ClusterReply {
     BucketModes(std::collections::BTreeMap<String, crate::access::BucketModes>),
     /// Reply to [`ClusterRequest::Mounts`]: each session, its client, and whether it has missed a renewal.
     Mounts(Vec<(SessionId, String, bool)>),
+    /// Reply to [`ClusterRequest::Waits`], by row.
+    Waits(Vec<(u64, crate::activity::Waits)>),
 }
 
 /// A replica that has been removed from its Raft group. The removal is committed, the leader has applied it, and the

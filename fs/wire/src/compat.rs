@@ -65,6 +65,7 @@ impl Request for ClusterRequest {
             | Self::Join { .. }
             | Self::Recover(_) => Level::ONE,
             Self::Mounts(_) => Level::NEWEST,
+            Self::ReportWaits(_) | Self::Waits(_) => Level::NEWEST,
             _ => Level::SERVING,
         }
     }
@@ -121,6 +122,7 @@ impl Request for MutateOp {
 impl Request for ReadOp {
     fn level(&self) -> Level {
         match self {
+            Self::Split { .. } | Self::PartAttr { .. } => Level::NEWEST,
             Self::Snapshot(crate::meta::SnapshotRead::Unsent { .. }) | Self::CheckUse { .. } | Self::Acquire { .. } => {
                 Level::NEWEST
             }
@@ -172,4 +174,11 @@ impl Request for LockRequest {
     }
 }
 
-impl Request for TaskSpec {}
+impl Request for TaskSpec {
+    fn level(&self) -> Level {
+        match self {
+            Self::Own { .. } => Level::NEWEST,
+            _ => Level::SERVING,
+        }
+    }
+}

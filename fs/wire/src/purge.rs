@@ -120,6 +120,9 @@ pub struct UsageRow {
     pub uid: u32,
     /// The directory, from the filesystem's root.
     pub directory: String,
+    /// The job, dataset or workspace in it that has them, or `purged files`.
+    #[serde(default)]
+    pub name: Option<String>,
     /// The start of their range of ages: 0, or 1, 7, 30, 60, 90 or 365 days.
     pub unused_for_s: u64,
     /// Their number.

@@ -211,6 +211,11 @@ pub struct TierUser {
     pub groups: Vec<u32>,
 }
 
+impl TierUser {
+    /// The uid that stands for every user of its group, and as the gid for every group. It may read only what all of them may.
+    pub const ANYONE: u32 = u32::MAX - 1;
+}
+
 /// What a task does.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum TaskSpec {
@@ -324,6 +329,15 @@ pub enum TaskSpec {
         fs: FsId,
         /// What to do.
         step: WarmStep,
+    },
+    /// [`Self::Recall`] or [`Self::Evict`] for those files that a user owns and can reach.
+    Own {
+        fs: FsId,
+        root: InodeId,
+        range: Option<ByteRange>,
+        user: TierUser,
+        /// The tier of an eviction; `None` for a recall.
+        evict_to: Option<TierId>,
     },
 }
 
@@ -603,6 +617,9 @@ impl TierError {
 
 /// Extended attribute, on a directory to recall, that holds its [`Donor`]s as a JSON list.
 pub const DONORS_XATTR: &str = "trusted.forebay.donors";
+
+/// Extended attribute of a directory whose recall leaves holes in place of zeros.
+pub const SPARSE_XATTR: &str = "trusted.forebay.sparse";
 
 /// An imported directory in which a recall looks for a hot copy of an object before it fetches the object. It is only a
 /// hint: the recall shares a file's data only if the file is immutable and came from the same version of the object.

@@ -60,7 +60,11 @@ impl Record {
     }
 
     fn input_names(&self, wanted: impl Fn(&InputRecord) -> bool) -> Vec<String> {
-        self.inputs.iter().filter(|input| wanted(input)).map(|input| input.name.clone()).collect()
+        self.inputs
+            .iter()
+            .filter(|it| wanted(it) && !it.is_added && !it.is_path())
+            .map(|input| input.name.clone())
+            .collect()
     }
 }
 
@@ -103,6 +107,7 @@ pub fn environment(record: &Record, policy: &Policy) -> BTreeMap<String, String>
     let flag = |is_set: bool| if is_set { "1" } else { "" }.to_owned();
     for (name, value) in [
         (mark::READ_ONLY_VARIABLE, read_only.join(" ")),
+        (mark::LINK_MOUNTS_VARIABLE, record.link_mounts(&policy.mount)),
         (mark::WARNINGS_VARIABLE, warnings.join("\n")),
         (mark::TMPDIR_VARIABLE, flag(record.options.tmpdir)),
         (mark::CHDIR_VARIABLE, flag(record.options.chdir)),
@@ -112,18 +117,19 @@ pub fn environment(record: &Record, policy: &Policy) -> BTreeMap<String, String>
             set(name.into(), value);
         }
     }
-    for input in record.inputs.iter().filter(|input| input.skipped.is_none()) {
+    for input in record.inputs.iter().filter(|input| input.skipped.is_none() && !input.is_added && !input.is_workspace)
+    {
         let name = format!("FOREBAY_IN_{}", env_name(&input.name));
         let (files, bytes) = input.imported.unwrap_or_default();
         let snapshot = input.probed_snapshot();
-        let version = input.dataset.map(|id| id.to_string()).or(snapshot.map(|found| format!("snapshot-{}", found.id)));
         let is_hot = input.hot && snapshot.is_none_or(|found| found.cold_bytes == 0);
-        set(format!("{name}_VERSION"), version.unwrap_or_default());
+        set(format!("{name}_VERSION"), input.version().unwrap_or_default());
         set(format!("{name}_FILES"), files.to_string());
         set(format!("{name}_BYTES"), bytes.to_string());
         set(format!("{name}_READY"), if is_hot { "1" } else { "0" }.into());
         let file = input.probed.as_ref().and_then(|probed| probed.file.as_ref()).map(|file| format!("/{file}"));
         match input.cow {
+            _ if input.is_path() => set(name, input.uri.clone()),
             true => set(name, format!("{view}/{CLONED_INPUTS}/{}{}", input.name, file.unwrap_or_default())),
             false => set(name, format!("{view}/in/{}", input.name)),
         };

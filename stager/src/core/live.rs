@@ -24,6 +24,8 @@ pub(crate) enum SharedProbe {
     /// This task probes it, in this slot.
     Asked(JobKey, Slot),
     Done(Probed),
+    /// The version of a link that the tasks read.
+    Version(forebay_types::Uuid),
 }
 
 /// Effects in flight, queued transfers, task progress and deadlines.
@@ -58,6 +60,10 @@ pub(crate) struct VolatileState {
     pub waits_for_id: BTreeSet<JobKey>,
     /// Comments that the stager set but Slurm does not show, with the number of consecutive job lists without them.
     pub untold: BTreeMap<JobKey, (String, u32)>,
+    /// Jobs without a record that a user, by id, wants to add an input to, with the time of the request.
+    pub sought: BTreeMap<(u32, u32), Millis>,
+    /// The last added input of a job that has failed, by its name.
+    pub refused_inputs: BTreeMap<JobKey, (String, forebay_control::stager::Problem)>,
     /// Why a job waits for space or for other jobs.
     pub delays: BTreeMap<JobKey, String>,
     /// When Slurm expects a pending job to start, in seconds. It changes too often to be journaled.
@@ -149,5 +155,6 @@ impl VolatileState {
         self.replaced.remove(key);
         self.waits_for_id.remove(key);
         self.untold.remove(key);
+        self.refused_inputs.remove(key);
     }
 }

@@ -45,13 +45,14 @@ pub use policy::Policy;
 pub use record::{InputRecord, NodeRecord, OutputRecord, OutputState, RECORD_VERSION, Record, Release, Retry, Stage};
 pub use slurm::priorities::Priorities;
 pub use slurm::slurm_job::{Ending, SlurmJob, SlurmState};
+pub use stages::added::Addition;
 pub use stages::checkpoints::{
     CHECKPOINTS, CheckpointRecord, DAMAGED, DAMAGED_OBJECT, NOT_AT_REST, OLD_MARKER, START, UNSAVED, place_name,
     split_newest,
 };
 pub use stages::confirmation::Confirmation;
 pub use stages::copies::{CloneState, CopyRecord, CopyStatus};
-pub use stages::plan::{MARK, read_directives, substitutions, user_problem};
+pub use stages::plan::{MARK, outside_problem, read_directives, substitutions, user_problem};
 pub use stages::relief::{Eviction, Pushback};
 pub use stages::stage_out::{NO_PATH, selects};
 pub use user::comment::{MAX_CHARS as COMMENT_MAX_CHARS, merge as merge_comment};
@@ -85,6 +86,8 @@ pub enum Input {
     Amend(JobKey, Amendment),
     /// A job ran `forebay job out`; see [`Core::may_copy`].
     Copy(JobKey, OutRequest),
+    /// A job ran `forebay job in`; see [`Core::request_input`].
+    Add(JobKey, Box<InputRecord>),
     /// A dataset effect ended or reported progress.
     Dataset(DatasetInput),
     /// Time has passed.
@@ -150,6 +153,7 @@ impl Core {
             Input::Cancel(key) => self.cancel(now, &key, &mut out),
             Input::Amend(key, amendment) => self.amend(now, &key, amendment, &mut out),
             Input::Copy(key, request) => self.copy(now, &key, &request, &mut out),
+            Input::Add(key, input) => self.add_input(now, &key, *input, &mut out),
             Input::Dataset(input) => self.take_dataset_input(now, input, &mut out),
             Input::Tick => {}
         }

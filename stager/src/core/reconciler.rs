@@ -57,6 +57,7 @@ impl Reconciler<'_> {
                 break;
             }
         }
+        self.follow_added_input();
         self.follow_datasets();
         if self.record.hold.wanted {
             self.want(Slot::Hold);
@@ -164,6 +165,7 @@ impl Reconciler<'_> {
         match slot {
             Slot::Export(index) => self.output_refused(index, problem),
             Slot::Clone(index) => self.clone_refused(index, problem),
+            slot if self.record.awaits(slot) => self.input_refused(slot, problem),
             slot if slot.stages_in() && self.record.before_ready() => self.input_refused(slot, problem),
             // The user cannot fix the rest. Effects that would be requested again at once are retried after the maximum
             // backoff; failures of status files and the like are ignored.

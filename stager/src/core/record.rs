@@ -20,6 +20,7 @@ use crate::core::options::JobOptions;
 use crate::core::slurm::slurm_job::SlurmJob;
 use crate::core::stages::checkpoints::CheckpointRecord;
 use crate::core::stages::copies::CopyRecord;
+use crate::core::stages::versions::LinkUse;
 
 /// Version of the record's format in the journal.
 pub const RECORD_VERSION: u8 = 1;
@@ -59,7 +60,7 @@ pub enum Stage {
 }
 
 /// The state of one input.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct InputRecord {
     /// Name in the view.
     pub name: String,
@@ -108,6 +109,27 @@ pub struct InputRecord {
     /// Whether that clone exists.
     #[serde(default)]
     pub cloned: bool,
+    /// Whether its source is listed again while the job waits.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows: bool,
+    /// The start of the id in `version=`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wanted: Option<String>,
+    /// Whether that version was found among the datasets, and not at the source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_earlier: bool,
+    /// The link that its path is in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<LinkUse>,
+    /// Whether it stands for a `use workspace=` line.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_workspace: bool,
+    /// Whether `forebay job in` has added it. It then has no link in the view.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_added: bool,
+    /// Whether that command still waits for it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_awaited: bool,
 }
 
 impl InputRecord {
@@ -144,7 +166,7 @@ pub enum OutputState {
 /// The state of one output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct OutputRecord {
-    /// The scratch directory that contains the output.
+    /// The scratch directory that contains the output; empty if `path` is absolute.
     pub scratch: String,
     /// Path in the scratch, with substitutions expanded.
     pub path: String,
@@ -193,6 +215,9 @@ pub struct OutputRecord {
     /// Set for a `checkpoint` line and its copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<CheckpointRecord>,
+    /// For `evict=yes`: whether this attempt's eviction has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evicted: Option<bool>,
 }
 
 /// A failed effect that is retried automatically.
@@ -346,7 +371,7 @@ impl Record {
     #[must_use]
     pub fn view_spec(&self) -> ViewSpec {
         let link = |input: &InputRecord| {
-            let probed = input.probed.as_ref()?;
+            let probed = input.probed.as_ref().filter(|_| !input.is_path())?;
             Some(match &probed.snapshot {
                 Some(snapshot) => InputLink::to_snapshot(&input.name, &snapshot.name, &probed.prefix),
                 None if input.cow => InputLink::to_clone(&input.name),
@@ -360,7 +385,12 @@ impl Record {
             uid: self.seen.uid,
             gid: self.seen.gid,
             scratch: self.scratch.clone(),
-            inputs: self.inputs.iter().filter(|input| input.skipped.is_none()).filter_map(link).collect(),
+            inputs: self
+                .inputs
+                .iter()
+                .filter(|input| input.skipped.is_none() && !input.is_added)
+                .filter_map(link)
+                .collect(),
         }
     }
 

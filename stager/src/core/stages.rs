@@ -1,5 +1,6 @@
 //! The stages of a job's record, from its plan to its release.
 
+pub(crate) mod added;
 pub(crate) mod checkpoints;
 pub(crate) mod confirmation;
 pub(crate) mod copies;
@@ -10,3 +11,4 @@ pub(crate) mod relief;
 pub(crate) mod run;
 pub(crate) mod stage_in;
 pub(crate) mod stage_out;
+pub(crate) mod versions;

@@ -1,12 +1,15 @@
 //! The loop's answers to requests about jobs.
 
+use std::collections::BTreeMap;
+
 use forebay_control::reached::{WaitOutcome, reached};
 use forebay_control::stager::{Amendment, JobPhase, JobReport, JobStatus, OutRequest, Refusal, WaitFor};
+use forebay_control::user::InRequest;
 use tokio::sync::oneshot;
 
 use super::{Daemon, Event, Handle};
 use crate::audit::Change;
-use crate::core::{CopyStatus, Input, Record, Stage};
+use crate::core::{Addition, CopyStatus, Input, Record, Stage};
 
 /// The identity of a caller, which determines the jobs it may see.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,6 +39,10 @@ pub enum LoopRequest {
     SlowestTask(u32, WaitFor),
     /// Take a copy of a running job's files.
     Out(OutRequest),
+    /// Stage one more input for a running job.
+    In(InRequest),
+    /// A job's variables.
+    Variables(u32),
     /// How far the copy with this number has come.
     Copy(u32, u32),
     /// Whether a job's burst buffer gate is open.
@@ -53,6 +60,10 @@ pub enum LoopReply {
     Report(Box<JobReport>),
     /// The number of a copy, and how far it has come.
     Copy(u32, Option<CopyStatus>),
+    /// The path of an added input.
+    Staged(String),
+    /// A job's variables.
+    Variables(BTreeMap<String, String>),
     /// Whether a gate is open.
     Gate(bool),
     /// The request was refused.
@@ -125,7 +136,9 @@ impl Daemon {
                 let answers = others.into_iter().chain([*job]).map(|task| self.answer_about(caller, task, question));
                 return answers.max_by_key(|(_, has_changed)| *has_changed).expect("the job itself is among them");
             }
+            LoopRequest::In(request) => return self.add_input(caller, request),
             LoopRequest::Status(Some(job))
+            | LoopRequest::Variables(job)
             | LoopRequest::Report(job)
             | LoopRequest::Retry(job)
             | LoopRequest::Cancel(job)
@@ -134,6 +147,17 @@ impl Daemon {
             | LoopRequest::Copy(job, _) => return self.answer_about(caller, *job, question),
         };
         (reply, false)
+    }
+
+    fn add_input(&mut self, caller: Caller, request: &InRequest) -> (LoopReply, bool) {
+        match self.core.request_input(self.clock.now(), caller.uid, request) {
+            Ok(Addition::Staged(path)) => (LoopReply::Staged(path), false),
+            Ok(Addition::Due(input, waiting)) => {
+                self.step(*input);
+                (LoopReply::Refused(waiting), true)
+            }
+            Err(refusal) => (LoopReply::Refused(refusal), false),
+        }
     }
 
     /// Returns the task that decides a wait for a whole array: one that needs its user, or else one that is not there
@@ -168,6 +192,7 @@ impl Daemon {
         let (key, mut serial) = (record.key.clone(), None);
         let allowed = match question {
             LoopRequest::Report(_) => return (LoopReply::Report(Box::new(self.core.report(record, now))), false),
+            LoopRequest::Variables(_) => return (LoopReply::Variables(self.core.variables(record)), false),
             LoopRequest::Copy(_, serial) => {
                 return (LoopReply::Copy(*serial, self.core.copy_status(record, *serial)), false);
             }

@@ -5,7 +5,7 @@ use forebay_client::ClientError;
 use forebay_control::stager::{QuotaStatus, TierStatus};
 use forebay_types::{Cred, Errno, Owner};
 use forebay_wire::access::{AccessChange, CredentialRole, UserKeys, site_tier};
-use forebay_wire::activity::{ActivityQuery, ActivityRow};
+use forebay_wire::activity::{ActivityQuery, ActivityRow, Waits};
 use forebay_wire::cluster::{AdminRequest, ClusterError};
 use forebay_wire::tier::{TierReply, TierRequest, TierUser};
 
@@ -99,6 +99,10 @@ impl Inspect for ForebayFs {
 
     async fn deduplicated_bytes(&self, rows: Vec<u64>) -> u64 {
         self.cluster.deduplicated_bytes(rows).await
+    }
+
+    async fn waits(&self, rows: &[u64]) -> Waits {
+        self.cluster.waits(rows).await
     }
 
     async fn survey(&self, at: Located, user: TierUser, filter: Filter, write: bool) -> Result<Survey, FsError> {

@@ -54,33 +54,28 @@ impl Calls {
         if exists && !(to.replaces && parent.uid == user.uid) {
             return Err(in_the_way(path, "exists"));
         }
-        let own = format!(".forebay-staging-{}", &blake3::hash(path.as_bytes()).to_hex()[..16]);
-        let private = self.fs.make_dir(&ROOT, base.ino, own.as_bytes(), 0o700).await?;
-        if private.uid != 0 || private.mode & 0o077 != 0 {
-            return Err(in_the_way(&own, "exists"));
-        }
-        let (old, new, target) =
-            ((private.ino, &b"old"[..]), (private.ino, &b"new"[..]), (parent.ino, last.as_bytes()));
+        let (own, private) = self.private_beside(base.ino, path).await?;
+        let (old, new, target) = ((private, &b"old"[..]), (private, &b"new"[..]), (parent.ino, last.as_bytes()));
         let placed = async {
             // The first round is for what an interrupted call has left.
             for moves in [false, exists] {
                 if moves {
                     self.fs.rename(&ROOT, target, old, RenameHow::NoReplace).await?;
                 }
-                if self.lookup(private.ino, "old").await?.is_some_and(|it| it.uid != user.uid) {
+                if self.lookup(private, "old").await?.is_some_and(|it| it.uid != user.uid) {
                     self.fs.rename(&ROOT, old, target, RenameHow::NoReplace).await?;
                     return Err(in_the_way(path, "belongs to another user"));
                 }
-                self.remove_tree(private.ino, "old").await?;
+                self.remove_tree(private, "old").await?;
             }
             if let Some(from) = from {
                 let shared_mode = if to.replaces { 0 } else { base.mode & 0o2020 };
-                self.clone_within_quota(from, private.ino, &user, shared_mode, if exists { QUOTA_TRIES.0 } else { 1 })
+                self.clone_within_quota(from, private, &user, shared_mode, if exists { QUOTA_TRIES.0 } else { 1 })
                     .await?;
             }
             // The shard checks that the user may create the name.
             self.fs.mkdir(&user, target.0, target.1, 0o755).await?;
-            let Some(clone) = self.lookup(private.ino, "new").await?.filter(|_| from.is_some()) else { return Ok(()) };
+            let Some(clone) = self.lookup(private, "new").await?.filter(|_| from.is_some()) else { return Ok(()) };
             if clone.kind != FileKind::Directory {
                 self.fs.rmdir(&user, target.0, target.1).await?;
                 return self.fs.rename(&ROOT, new, target, RenameHow::NoReplace).await;
@@ -88,14 +83,29 @@ impl Calls {
             self.fs.rename(&ROOT, new, target, RenameHow::Replace).await
         };
         let placed = placed.await;
-        self.remove_tree(private.ino, "new").await?;
-        match self.fs.rmdir(&ROOT, base.ino, own.as_bytes()).await {
-            Ok(()) | Err(ClientError::Posix(Errno::NotEmpty | Errno::NoEntry)) => placed,
-            Err(error) => Err(error),
+        self.remove_private(base.ino, (&own, private)).await.and(placed)
+    }
+
+    /// Returns the name and the inode of root's directory in `base` in which the tree for `path` is prepared.
+    pub async fn private_beside(&self, base: InodeId, path: &str) -> Result<(String, InodeId), ClientError> {
+        let own = format!(".forebay-staging-{}", &blake3::hash(path.as_bytes()).to_hex()[..16]);
+        let private = self.fs.make_dir(&ROOT, base, own.as_bytes(), 0o700).await?;
+        if private.uid != 0 || private.mode & 0o077 != 0 {
+            return Err(in_the_way(&own, "exists"));
+        }
+        Ok((own, private.ino))
+    }
+
+    pub async fn remove_private(&self, base: InodeId, (own, private): (&str, InodeId)) -> Result<(), ClientError> {
+        self.remove_tree(private, "new").await?;
+        match self.fs.rmdir(&ROOT, base, own.as_bytes()).await {
+            Err(ClientError::Posix(Errno::NotEmpty | Errno::NoEntry)) => Ok(()),
+            removed => removed,
         }
     }
 
-    async fn clone_within_quota(
+    /// Clones a tree to `new` in a private directory.
+    pub async fn clone_within_quota(
         &self,
         from: InodeId,
         private: InodeId,

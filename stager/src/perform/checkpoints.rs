@@ -404,7 +404,7 @@ impl Performer {
         let Located { tier, prefix } = self.admit(uri, (user.uid, user.gid), Use::Read).await?;
         let into = self.fs.trees().empty_directory(parent, name, user).await.map_err(reading)?;
         let at = Located { tier, prefix: Generation::prefix(&prefix, number) };
-        let staging = self.import(at, None, into, user, stop).await?;
+        let staging = self.import(at, (Default::default(), None), into, user, stop).await?;
         let recalled = self.recall(into, stop).await;
         // The verification also marks a damaged generation, so that it does not count among those that are kept.
         if recalled.as_ref().err().is_none_or(|problem| problem.code == DAMAGED_OBJECT) {
@@ -415,27 +415,54 @@ impl Performer {
 
     /// Copies a source to a new path. Unlike imported files, the result does not depend on the source.
     pub(crate) async fn copy_in(&self, uri: &str, to: Placement<'_>, stop: &Stop) -> Result<(), Problem> {
-        let (trees, at) = (self.fs.trees(), self.admit(uri, (to.user.uid, to.user.gid), Use::Read).await?);
+        let trees = self.fs.trees();
         let (parent, name) = (trees.private_directory(None).await.map_err(reading)?, random_task()?.to_string());
         let copied = async {
-            let into = trees.empty_directory(parent, &name, to.user).await.map_err(reading)?;
-            let links = self.filter((uri, &at), to.user, Default::default()).await?.links;
-            self.import(at, Some(links), into, to.user, stop).await?;
+            let into = self.import_as((uri, Default::default()), (parent, &name), to.user, stop).await?;
             self.recall(into, stop).await?;
             trees.place(Some(into), to).await.map_err(reading)
         };
         copied.await.and(trees.remove_tree(parent, &name).await.map_err(reading))
     }
 
+    /// Imports what the patterns select of a source, as `name` in a private directory.
+    pub(crate) async fn import_as(
+        &self,
+        (uri, patterns): (&str, (Vec<String>, Vec<String>)),
+        (parent, name): (InodeId, &str),
+        user: &TierUser,
+        stop: &Stop,
+    ) -> Result<InodeId, Problem> {
+        let at = self.admit(uri, (user.uid, user.gid), Use::Read).await?;
+        let into = self.fs.trees().empty_directory(parent, name, user).await.map_err(reading)?;
+        let links = self.filter((uri, &at), user, Default::default()).await?.links;
+        self.import(at, (patterns, Some(links)), into, user, stop).await.map(|_| into)
+    }
+
+    /// Recalls a tree, but stops and returns false once that has stored more than `most_bytes`.
+    pub(crate) async fn recall_within(&self, root: InodeId, most_bytes: u64) -> Result<bool, Problem> {
+        let (_slot, (stop, stopped)) = (self.fetch_slots.acquire().await, tokio::sync::watch::channel(false));
+        let spec = TaskSpec::Recall { fs: self.fs.fs_id(), root, range: None };
+        let watch = |progress: Progress| {
+            if progress.moved_bytes > most_bytes {
+                stop.send_replace(true);
+            }
+        };
+        match self.follow_task(random_task()?, spec, In, stopped, watch).await {
+            Err(_) if *stop.borrow() => Ok(false),
+            ended => Ok(ended?.map_err(reading)?.moved_bytes <= most_bytes),
+        }
+    }
+
     async fn import(
         &self,
         Located { tier, prefix }: Located,
-        links: Option<LinkScope>,
+        ((include, exclude), links): ((Vec<String>, Vec<String>), Option<LinkScope>),
         into: InodeId,
         user: &TierUser,
         stop: &Stop,
     ) -> Result<Staging, Problem> {
-        let (fs, uid, gid, (include, exclude)) = (self.fs.fs_id(), user.uid, user.gid, Default::default());
+        let (fs, uid, gid) = (self.fs.fs_id(), user.uid, user.gid);
         let staging = Staging {
             fs,
             into,

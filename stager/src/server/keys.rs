@@ -28,11 +28,14 @@ fn is_change(request: &StagerRequest) -> bool {
         | R::NodeFault(_)
         | R::Gate { .. }
         | R::ListKeys
+        | R::Overview
+        | R::Variables { .. }
         | R::Generations { .. }
         | R::Dataset(DatasetRequest::List { .. })
         | R::Workspace(WorkspaceRequest::List) => false,
         R::Retry { .. } | R::Cancel { .. } | R::Amend { .. } | R::Out(_) | R::SetKeys { .. } => true,
         R::Dataset(_) | R::Workspace(_) | R::S3Keys(_) => true,
+        R::As { .. } | R::Transfer(_) | R::In(_) | R::Activity { .. } => true,
         // A node's root could otherwise list every user's files.
         R::Purge(request) => *request != forebay_wire::purge::PurgeRequest::Status,
     }

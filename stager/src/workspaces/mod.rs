@@ -129,6 +129,8 @@ pub(crate) fn path_for_job(
     }
 }
 
+type Turn = Arc<Mutex<()>>;
+
 /// Manages the workspaces of a filesystem.
 pub struct Workspaces {
     fs: Arc<ForebayFs>,
@@ -137,6 +139,8 @@ pub struct Workspaces {
     performer: Arc<Performer>,
     /// The workspaces that are being archived, and when those that have failed are tried again.
     archiving: std::sync::Mutex<HashMap<InodeId, u64>>,
+    /// The turns of the copies into each path of a workspace.
+    incoming: std::sync::Mutex<HashMap<(InodeId, String), Turn>>,
     /// Set once the leftovers of earlier transfers are gone.
     is_clean: tokio::sync::OnceCell<()>,
     limits: forebay_site_config::Workspaces,
@@ -158,13 +162,14 @@ impl Workspaces {
         (jobs, performer): (Handle, Arc<Performer>),
     ) -> Arc<Self> {
         let (mount, sends_mail) = (config.node.mount.display().to_string(), config.notify.mail);
-        let (changing, changed, archiving, is_clean) = Default::default();
+        let (changing, changed, archiving, incoming, is_clean) = Default::default();
         let workspaces = Arc::new(Self {
             fs,
             slurm,
             jobs,
             performer,
             archiving,
+            incoming,
             is_clean,
             limits,
             mount,

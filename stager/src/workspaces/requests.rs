@@ -75,6 +75,10 @@ impl Workspaces {
                 format!("workspace {name} belongs to an earlier {owner:?}; choose another name"),
             ));
         }
+        let change = match change {
+            WorkspaceChange::In { url, path } => WorkspaceChange::InWith { url, path, options: Default::default() },
+            other => other,
+        };
         let changed = match (found, change) {
             (None, WorkspaceChange::Create { size_bytes, lifetime_s }) => {
                 let ((uid, gid), dir, grants) = (ids, InodeId::default(), Vec::new());
@@ -105,9 +109,9 @@ impl Workspaces {
                 drop(changing);
                 Some(self.share(found, share).await?)
             }
-            (Some(found), WorkspaceChange::In { url, path }) if !found.expired => {
+            (Some(found), WorkspaceChange::InWith { url, path, options }) if !found.expired => {
                 drop(changing);
-                self.copy_in(&found, caller, &url, &path).await.map_err(|problem| refusal_of(&problem))?;
+                self.copy_in(&found, caller, (&url, &path), options).await.map_err(|problem| refusal_of(&problem))?;
                 Some(found)
             }
             (Some(found), WorkspaceChange::Out { path, url, overwrite }) if !found.expired => {

@@ -5,7 +5,9 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 
 use forebay_control::stager::Problem;
 use forebay_control::text::short_size;
+use forebay_control::workspace::InOptions;
 use forebay_directive::{Conflict, Output, Uri};
+use forebay_tier::import::Selection;
 use forebay_types::InodeId;
 use forebay_wire::tier::TierUser;
 use serde::{Deserialize, Serialize};
@@ -13,7 +15,7 @@ use tokio::sync::watch;
 
 use super::{Workspace, Workspaces, now_s};
 use crate::core::{Action, Answer, Export, NO_PATH, OutputFiles, Work, user_problem};
-use crate::forebay_fs::workspace_parent;
+use crate::forebay_fs::{Update, workspace_parent};
 use crate::fs::{FsError, Placement, StagingDirection, StagingFs, problem_of};
 use crate::perform::random_task;
 
@@ -71,24 +73,18 @@ impl Workspaces {
         &self,
         workspace: &Workspace,
         user: &TierUser,
-        url: &str,
-        path: &str,
+        (url, path): (&str, &str),
+        InOptions { include, exclude, overwrite, delete }: InOptions,
     ) -> Result<(), Problem> {
-        let (url, path, base) = (plain_url(url)?, plain_path(path)?, workspace.path());
-        if self.fs.find(&format!("{base}/{path}")).await.map_err(problem)?.is_some() {
-            return Err(user_problem(
-                "E-WS-EXISTS",
-                format!("{base}/{path} exists"),
-                "move it, or give another --path",
-            ));
-        }
-        let bytes = self.performer.probe(&url, user.clone(), Default::default(), false).await?.bytes;
-        let used: u64 = self.fs.workspace_bytes(std::slice::from_ref(workspace)).await.map_err(problem)?.iter().sum();
-        let free = workspace.size_bytes.saturating_sub(used);
-        if bytes > free {
-            let text = format!("{url} has {}, and the workspace has {} free", short_size(bytes), short_size(free));
-            return Err(user_problem("E-IN-SIZE", text, "run: forebay workspace extend --size"));
-        }
+        let (url, path, base) = (&plain_url(url)?, plain_path(path)?, &workspace.path());
+        let selection = Selection::parse(&include, &exclude).map_err(|error| problem(error.into()))?;
+        // Two copies to one path would share the directory in which they are prepared.
+        let turn = {
+            let mut turns = self.incoming.lock().unwrap_or_else(PoisonError::into_inner);
+            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+            turns.entry((workspace.dir, path.to_owned())).or_default().clone()
+        };
+        let _turn = turn.lock().await;
         self.clear_incoming().await.map_err(problem)?;
         let groups = [&user.groups[..], &[user.gid]].concat();
         let user = &TierUser {
@@ -96,9 +92,37 @@ impl Workspaces {
             gid: if groups.contains(&workspace.gid) { workspace.gid } else { user.gid },
             groups,
         };
-        self.performer
-            .copy_in(&url, Placement { base: &base, path, replaces: false, user }, &watch::channel(false).1)
-            .await
+        let (trees, name, stop) = (self.fs.trees(), &random_task()?.to_string(), &watch::channel(false).1);
+        let parent = trees.private_directory(None).await.map_err(problem)?;
+        let copied = async {
+            let from = self.performer.import_as((url, (include, exclude)), (parent, name), user, stop).await?;
+            let to = Placement { base, path, replaces: overwrite, user };
+            self.update(workspace, &Update { from, url, selection, to, deletes: delete }).await
+        };
+        copied.await.and(trees.remove_tree(parent, name).await.map_err(problem))
+    }
+
+    async fn update(&self, workspace: &Workspace, update: &Update<'_>) -> Result<(), Problem> {
+        let (url, plan) = (update.url, self.fs.plan_update(update).await.map_err(problem)?);
+        if let Some(first) = plan.conflicts.first() {
+            let first = format!("{}/{first}", update.to.path);
+            let (first, count) = (first.trim_matches('/'), plan.conflicts.len());
+            let text = format!("{count} names of {url} were changed or created in the workspace, such as {first}");
+            return Err(user_problem("E-WS-EXISTS", text, "move them, or replace files with --overwrite"));
+        }
+        let used: u64 = self.fs.workspace_bytes(std::slice::from_ref(workspace)).await.map_err(problem)?.iter().sum();
+        let free = workspace.size_bytes.saturating_sub(used);
+        // Only fetching shows how much of a directory tier's files is holes.
+        let may_fit = plan.bytes <= free || url.starts_with("file:");
+        if !may_fit || !self.performer.recall_within(update.from, free).await? {
+            let text = format!(
+                "{url} has {} to copy, and the workspace has {} free",
+                short_size(plan.bytes),
+                short_size(free)
+            );
+            return Err(user_problem("E-IN-SIZE", text, "run: forebay workspace extend --size"));
+        }
+        self.fs.apply_update(update, &plan).await.map_err(problem)
     }
 
     pub(super) async fn deliver(

@@ -15,12 +15,12 @@ use axum::{Json, Router};
 use forebay_site_config::Admin;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde_json::Value;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
 use super::input::Input;
 use super::invocation::{Invocation, Start};
-use super::limits::{BODY_BYTES, COMMANDS, Caller, QUERY_TIME, READ_TIME, RateLimit};
+use super::limits::{BODY_BYTES, COMMANDS, Caller, QUERY_TIME, READ_TIME, RateLimit, Waiters};
 use super::principals::{Principal, Principals};
 use super::problem::Problem;
 use super::route::{Action, Method, PREFIX, Route, Scope};
@@ -40,6 +40,7 @@ struct Api {
     rate: RateLimit,
     queries: Arc<Semaphore>,
     changes: Arc<Semaphore>,
+    waiters: Waiters,
 }
 
 /// Returns the routes of the API and the dashboard.
@@ -54,6 +55,7 @@ pub fn router(settings: &Admin, target: Target, observed: watch::Receiver<Observ
         rate: RateLimit::new(settings.requests_per_minute),
         queries: Arc::new(Semaphore::new(COMMANDS)),
         changes: Arc::new(Semaphore::new(COMMANDS)),
+        waiters: Waiters::default(),
     });
     let document = Json(Arc::new(openapi::document()));
     let mut router = crate::dashboard::router()
@@ -142,6 +144,12 @@ async fn read_body(body: Body) -> Result<Bytes, Problem> {
 /// Fails unless the token may use the route. Returns whom the request acts as.
 async fn authorize(api: &Api, route: &Route, token: &Token) -> Result<Principal, Problem> {
     let forbidden = |cause: String| Err(Problem::new(StatusCode::FORBIDDEN, format!("token '{}' {cause}", token.name)));
+    if let Some((user, _)) = &token.user {
+        return match route.is_for_users() {
+            true => api.principals.of(None).await,
+            false => forbidden(format!("acts as the user {user:?}, and this route is for administrators")),
+        };
+    }
     if token.role < route.role() {
         let needed = if route.role() == Role::OrgAdmin { "admin or org-admin" } else { route.role().name() };
         return forbidden(format!("is {}: use a token with the role {needed}", token.role.name()));
@@ -179,45 +187,57 @@ async fn handle(api: Arc<Api>, route: &'static Route, request: Request) -> Resul
         }
         Action::Operation { words, start, .. } => (words, start),
     };
-    if api.target.stager.is_none() && (words.starts_with("job ") || words.starts_with("dataset ")) {
+    if api.target.stager.is_none() && (route.scope() == Scope::Stager || token.user.is_some()) {
         return Err(Problem::unavailable("this installation has no stager, which jobs and datasets need"));
     }
     let parameters = RawPathParams::from_request_parts(&mut parts, &()).await;
     let parameters = parameters.map_err(|error| Problem::invalid(error.body_text()))?;
     let operands = parameters.iter().map(|(_, value)| value.to_owned()).collect();
-    let invocation = Invocation::new(words, operands, input, &api.state)?;
-    let actor = token.actor();
-    let result = if route.method == Method::Get {
-        let permit = api.queries.clone().try_acquire_owned().map_err(|_| busy())?;
-        let late = |_| Problem::new(StatusCode::GATEWAY_TIMEOUT, format!("the query took over {QUERY_TIME:?}"));
-        timeout(QUERY_TIME, invocation.run(start, principal.flags, actor, permit)).await.map_err(late)?
-    } else {
+    let waits = words == "job wait" || input.0.iter().any(|(field, _)| field.name == "wait");
+    let mut invocation = Invocation::new(words, operands, input, &api.state)?;
+    invocation.user.clone_from(&token.user);
+    let (actor, is_query) = (token.actor(), route.method == Method::Get);
+    let permits = match &token.user {
+        Some((user, _)) => api.waiters.admit(user),
+        None if waits => api.waiters.admit(&actor),
+        None => if is_query { &api.queries } else { &api.changes }.clone().try_acquire_owned().ok().map(|it| vec![it]),
+    };
+    let permits = permits.ok_or_else(busy)?;
+    let result = if !is_query {
         // In its own task, a change continues if the client disconnects.
-        tokio::spawn(change(api, principal, actor, (invocation, start)))
+        tokio::spawn(change(principal, actor, (invocation, start), permits))
             .await
             .map_err(|error| Problem::internal(error.to_string()))?
+    } else if waits {
+        invocation.run(start, principal.flags, actor, permits).await
+    } else {
+        let late = |_| Problem::new(StatusCode::GATEWAY_TIMEOUT, format!("the query took over {QUERY_TIME:?}"));
+        timeout(QUERY_TIME, invocation.run(start, principal.flags, actor, permits)).await.map_err(late)?
     };
     Ok(Json(result?).into_response())
 }
 
 fn busy() -> Problem {
-    Problem::new(StatusCode::TOO_MANY_REQUESTS, format!("{COMMANDS} operations are running: try again later"))
+    Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many operations are running: try again later")
 }
 
 /// Makes a change. Its event is recorded first, so that no change is ever without one.
 async fn change(
-    api: Arc<Api>,
     principal: Principal,
     actor: String,
     (invocation, start): (Invocation, Start),
+    permits: Vec<OwnedSemaphorePermit>,
 ) -> Result<Value, Problem> {
-    let permit = api.changes.clone().try_acquire_owned().map_err(|_| busy())?;
+    // The stager records users' changes, within a limit that keeps one from pushing other events out of the log.
+    if invocation.user.is_some() {
+        return invocation.run(start, principal.flags, actor, permits).await;
+    }
     let cluster = &principal.cluster;
     let [requested, failed] = ["requested", "failed"].map(|word| format!("{word}: {}", invocation.description));
     events::record(cluster, &actor, Category::Access, Severity::Info, &requested).await.map_err(|error| {
         Problem::unavailable(format!("nothing was changed, because the event log is unavailable: {error}"))
     })?;
-    let result = invocation.run(start, principal.flags, actor.clone(), permit).await;
+    let result = invocation.run(start, principal.flags, actor.clone(), permits).await;
     if result.is_err()
         && let Err(error) = events::record(cluster, &actor, Category::Access, Severity::Info, &failed).await
     {

@@ -13,7 +13,7 @@ use axum::http::StatusCode;
 use futures::future::LocalBoxFuture;
 use serde_json::Value;
 use tempfile::NamedTempFile;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use super::input::Input;
 use super::problem::Problem;
@@ -56,6 +56,7 @@ fn parse<O: Operation>(arguments: Vec<String>) -> Result<O, Problem> {
 pub struct Request {
     actor: String,
     description: String,
+    user: Option<(String, u32)>,
 }
 
 impl Frontend for Request {
@@ -66,6 +67,10 @@ impl Frontend for Request {
     fn acts_for(&self) -> Option<String> {
         Some(self.actor.clone())
     }
+
+    fn user(&self) -> Option<(String, u32)> {
+        self.user.clone()
+    }
 }
 
 /// The arguments of an operation that is ready to run.
@@ -75,6 +80,8 @@ pub struct Invocation {
     pub description: String,
     /// The contents of file fields. They are deleted when this value is dropped.
     files: Vec<NamedTempFile>,
+    /// The user whom it is confined to.
+    pub user: Option<(String, u32)>,
 }
 
 impl Invocation {
@@ -113,7 +120,7 @@ impl Invocation {
         let named = operands.iter().fold(words.to_owned(), |text, operand| text + " " + &show(operand));
         arguments.push("--".to_owned());
         arguments.extend(operands);
-        Ok(Self { arguments, description: named + &shown, files })
+        Ok(Self { arguments, description: named + &shown, files, user: None })
     }
 
     /// Runs the operation for `actor` and returns its reply. Dropping the future cancels the operation at its next
@@ -123,12 +130,12 @@ impl Invocation {
         start: Start,
         flags: ConnectionFlags,
         actor: String,
-        permit: OwnedSemaphorePermit,
+        permit: impl Send + 'static,
     ) -> Result<Value, Problem> {
         let (mut sender, receiver) = oneshot::channel();
-        let Self { arguments, description, files } = self;
+        let Self { arguments, description, files, user } = self;
         let work = move || {
-            let connection = Connection::new(flags, Request { actor, description });
+            let connection = Connection::new(flags, Request { actor, description, user });
             let (sessions, operation) = (connection.sessions.clone(), start(arguments, connection));
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let result = runtime.map_err(|error| cannot_start(&error)).and_then(|runtime| {

@@ -81,7 +81,8 @@ async fn a_cancelled_or_panicking_operation_gives_its_permit_back() {
     let run = async |start: Start| {
         let (flags, permit) =
             (ConnectionFlags { hosts: Vec::new(), key: None, site: None }, slots.clone().acquire_owned());
-        let invocation = Invocation { arguments: Vec::new(), description: String::new(), files: Vec::new() };
+        let invocation =
+            Invocation { arguments: Vec::new(), description: String::new(), files: Vec::new(), user: None };
         invocation.run(start, flags, String::new(), permit.await.unwrap()).await
     };
     assert!(futures::FutureExt::now_or_never(run(|_, _| Box::pin(std::future::pending()))).is_none());

@@ -2,8 +2,10 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Maximum size of a request's body.
 pub const BODY_BYTES: usize = 64 << 10;
@@ -61,6 +63,28 @@ impl RateLimit {
         }
         *count += 1;
         Ok(())
+    }
+}
+
+/// The places of users' operations and of those that wait, which must not take the administrators' places.
+pub struct Waiters {
+    all: Arc<Semaphore>,
+    by_caller: Mutex<HashMap<String, Arc<Semaphore>>>,
+}
+
+impl Default for Waiters {
+    fn default() -> Self {
+        Self { all: Arc::new(Semaphore::new(8 * COMMANDS)), by_caller: Mutex::default() }
+    }
+}
+
+impl Waiters {
+    /// Takes a place until the result is dropped. One caller gets at most [`COMMANDS`].
+    pub fn admit(&self, caller: &str) -> Option<Vec<OwnedSemaphorePermit>> {
+        let mut by_caller = self.by_caller.lock().unwrap_or_else(PoisonError::into_inner);
+        by_caller.retain(|_, own| Arc::strong_count(own) > 1);
+        let own = by_caller.entry(caller.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(COMMANDS)));
+        [own.clone(), self.all.clone()].into_iter().map(|places| places.try_acquire_owned().ok()).collect()
     }
 }
 

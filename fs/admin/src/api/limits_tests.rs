@@ -20,3 +20,13 @@ fn many_addresses_use_bounded_memory_and_do_not_block_tokens() {
     assert_eq!((admitted, limit.windows.lock().unwrap().len()), (CALLERS + 1, CALLERS + 1));
     assert_eq!(limit.admit(Caller::Token("a".into()), now), Ok(()));
 }
+
+#[test]
+fn one_waiter_leaves_places_to_others() {
+    let waiters = Waiters::default();
+    let mut held: Vec<_> = std::iter::from_fn(|| waiters.admit("alice")).collect();
+    assert_eq!(held.len(), COMMANDS);
+    assert!(waiters.admit("bob").is_some());
+    held.pop();
+    assert!(waiters.admit("alice").is_some());
+}

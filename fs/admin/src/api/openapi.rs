@@ -65,7 +65,7 @@ fn operation(route: &Route, reply: &Value, problem: &Value) -> Value {
     let mut operation = json!({
         "operationId": id,
         "summary": route.summary,
-        "description": format!("Needs at least the role {}.", route.role().name()),
+        "description": format!("Needs at least the role {}{}.", route.role().name(), if route.is_for_users() { ", or a user's token" } else { "" }),
         "parameters": parameters,
         "responses": responses(reply, problem),
     });

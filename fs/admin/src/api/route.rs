@@ -116,7 +116,7 @@ pub enum Scope {
     Cluster,
     /// Filesystems and access to them: the hosts confine it to its own.
     Organization,
-    /// Jobs and datasets: it may if the stager's filesystem is its own.
+    /// Jobs, datasets, links and workspaces: it may if the stager's filesystem is its own.
     Stager,
 }
 
@@ -147,12 +147,18 @@ impl Route {
         }
     }
 
+    /// Whether a user's token may use the route. The stager serves all of these.
+    pub fn is_for_users(&self) -> bool {
+        let Action::Operation { words, .. } = self.action else { return false };
+        self.scope() == Scope::Stager || ["fs recall", "fs evict", "fs usage"].contains(&words)
+    }
+
     /// Returns what the route is about.
     pub fn scope(&self) -> Scope {
         match self.path.split('/').nth(1).unwrap_or_default() {
             "filesystems" | "clones" | "groups" | "credentials" | "organizations" | "events" => Scope::Organization,
             "buckets" | "s3-keys" => Scope::Organization,
-            "jobs" | "datasets" => Scope::Stager,
+            "jobs" | "datasets" | "links" | "workspaces" => Scope::Stager,
             _ => Scope::Cluster,
         }
     }

@@ -12,7 +12,7 @@ use crate::operations::cluster::{self, drive, host, key, scrub, stats, upgrade};
 use crate::operations::filesystem::{delete, fsck, purge, quota, settings, show};
 use crate::operations::snapshot::{self, clone, download, schedule, upload};
 use crate::operations::tier::{self, attach, policy, transfer};
-use crate::operations::{Operation, dataset, job};
+use crate::operations::{Operation, dataset, job, link, workspace};
 
 /// The flags of an object store. `--provider` is left out on purpose: it makes storage hosts run a program, or send their
 /// own credentials to a URL.
@@ -276,7 +276,7 @@ pub static ROUTES: &[Route] = &[
         "/downloads",
         "fs download",
         "Create a filesystem from an uploaded snapshot",
-        &["name locator", STORE, "capacity org group encrypt"],
+        &["name locator", STORE, "capacity org group encrypt force"],
     ),
     run::<settings::Rewrap>(
         Post,
@@ -363,13 +363,63 @@ pub static ROUTES: &[Route] = &[
         "/datasets/prefetch",
         "dataset prefetch",
         "Stage a source ahead of jobs",
-        &["url keep include exclude"],
+        &["url keep include exclude wait timeout"],
     ),
-    run::<dataset::Pin>(Post, "/datasets/pin", "dataset pin", "Keep a dataset hot", &["dataset"]),
+    run::<dataset::Pin>(Post, "/datasets/pin", "dataset pin", "Keep a dataset hot", &["dataset wait timeout"]),
     run::<dataset::Unpin>(Post, "/datasets/unpin", "dataset unpin", "End a pin or a prefetch", &["dataset"]),
-    run::<dataset::Evict>(Post, "/datasets/evict", "dataset evict", "Free a dataset's space", &["dataset remove"]),
+    run::<dataset::Evict>(
+        Post,
+        "/datasets/evict",
+        "dataset evict",
+        "Free a dataset's space",
+        &["dataset remove wait timeout"],
+    ),
+    run::<link::Link>(Get, "/links", "link", "List links", &[]),
+    run::<link::Link>(Post, "/links", "link", "Link a source", &["url! path! refresh include exclude timeout"]),
+    run::<link::Link>(Post, "/links/refresh", "link", "Refresh a link now", &["now! timeout"]),
+    run::<link::Link>(Post, "/links/remove", "link", "Remove a link", &["remove! timeout"]),
+    run::<workspace::List>(Get, "/workspaces", "workspace list", "List workspaces", &[]),
+    run::<workspace::Create>(
+        Post,
+        "/workspaces",
+        "workspace create",
+        "Create a workspace",
+        &["name owner size lifetime"],
+    ),
+    run::<workspace::Extend>(Patch, "/workspaces/{name}", "workspace extend", "Extend it", &["owner size lifetime"]),
+    run::<workspace::Delete>(Delete, "/workspaces/{name}", "workspace delete", "Let it expire now", &["owner purge"]),
+    run::<workspace::Restore>(
+        Post,
+        "/workspaces/{name}/restore",
+        "workspace restore",
+        "Restore it",
+        &["owner lifetime"],
+    ),
+    run::<workspace::Share>(
+        Post,
+        "/workspaces/{name}/share",
+        "workspace share",
+        "Share it",
+        &["owner user group write remove"],
+    ),
+    run::<workspace::In>(
+        Post,
+        "/workspaces/{name}/in",
+        "workspace in",
+        "Copy a source into it",
+        &["url owner path include exclude overwrite delete"],
+    ),
+    run::<workspace::Out>(Post, "/workspaces/{name}/out", "workspace out", "Deliver it", &["url owner path overwrite"]),
+    run::<workspace::Archive>(
+        Post,
+        "/workspaces/{name}/archive",
+        "workspace archive",
+        "Set its archive",
+        &["url owner"],
+    ),
     run::<job::Status>(Get, "/jobs", "job status", "List the staging of all jobs", &[]),
     run::<job::Status>(Get, "/jobs/{job}", "job status", "Show a job's staging", &[]),
+    run::<job::Wait>(Get, "/jobs/{job}/wait", "job wait", "Wait for a job's inputs or outputs", &["for timeout"]),
     run::<job::Report>(Get, "/jobs/{job}/report", "job report", "Show a job's report", &[]),
     run::<job::Retry>(Post, "/jobs/{job}/retry", "job retry", "Retry failed staging or a parked output", &[]),
     run::<job::Cancel>(Post, "/jobs/{job}/cancel", "job cancel", "Stop a job's transfers", &[]),

@@ -17,6 +17,8 @@ const NAME_MAX: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
+    /// Do what one user can do through the stager.
+    User,
     /// Read the state of the cluster and of all jobs, or of one organization.
     ReadOnly,
     /// Also make changes within one organization.
@@ -29,6 +31,7 @@ impl Role {
     /// Returns the role's name in flags and JSON.
     pub fn name(self) -> &'static str {
         match self {
+            Self::User => "user",
             Self::ReadOnly => "read-only",
             Self::OrgAdmin => "org-admin",
             Self::Admin => "admin",
@@ -60,6 +63,9 @@ pub struct Token {
     /// The organization to which it is confined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub organization: Option<TokenOrganization>,
+    /// The name and id of the user whom it acts as.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<(String, u32)>,
 }
 
 /// The organization of a token.
@@ -95,7 +101,10 @@ impl Token {
         getrandom::fill(&mut random).map_err(|error| anyhow::anyhow!("cannot get random bytes: {error}"))?;
         let secret = format!("fbt_{}", blake3::Hash::from_bytes(random).to_hex());
         let hash = blake3::hash(secret.as_bytes()).to_hex().to_string();
-        Ok((Self { name: name.to_owned(), role, created_ms: crate::monitor::now_ms(), hash, organization }, secret))
+        Ok((
+            Self { name: name.to_owned(), role, created_ms: crate::monitor::now_ms(), hash, organization, user: None },
+            secret,
+        ))
     }
 
     /// The name that events show. That of a sign-in begins with `ldap:`, which no stored token's can.
@@ -116,6 +125,9 @@ pub enum TokenError {
     /// The role and the organization do not go together.
     #[error("the role org-admin needs --org, and the role admin cannot have it")]
     Scope,
+    /// The user does not exist, or is root.
+    #[error("{0:?} is root, or no user of this machine: name an ordinary user")]
+    User(String),
     /// No token has the name.
     #[error("there is no token {0:?}: see 'forebay admin token list'")]
     Unknown(String),
@@ -156,17 +168,29 @@ impl Tokens {
 
     /// Creates a token and returns its secret, which is not stored.
     pub fn create(&self, name: &str, role: Role, organization: Option<TokenOrganization>) -> anyhow::Result<String> {
-        let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
-        if !is_plain || !(1..=NAME_MAX).contains(&name.len()) {
-            return Err(TokenError::BadName(name.to_owned()).into());
-        }
         if role != Role::ReadOnly && (role == Role::OrgAdmin) != organization.is_some() {
             return Err(TokenError::Scope.into());
         }
-        let (token, secret) = Token::generate(name, role, organization)?;
+        self.add(Token::generate(name, role, organization)?)
+    }
+
+    /// The same for a token that acts as a user.
+    pub fn create_for(&self, name: &str, user: &str) -> anyhow::Result<String> {
+        let found = nix::unistd::User::from_name(user)?.filter(|found| !found.uid.is_root());
+        let found = found.ok_or_else(|| TokenError::User(user.to_owned()))?;
+        let (token, secret) = Token::generate(name, Role::User, None)?;
+        self.add((Token { user: Some((found.name, found.uid.as_raw())), ..token }, secret))
+    }
+
+    fn add(&self, (token, secret): (Token, String)) -> anyhow::Result<String> {
+        let name = token.name.clone();
+        let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
+        if !is_plain || !(1..=NAME_MAX).contains(&name.len()) {
+            return Err(TokenError::BadName(name).into());
+        }
         self.change(|tokens| {
             if tokens.iter().any(|token| token.name == name) {
-                return Err(TokenError::Exists(name.to_owned()));
+                return Err(TokenError::Exists(name));
             }
             tokens.push(token);
             Ok(())

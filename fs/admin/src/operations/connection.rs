@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::Context;
 use forebay_client::{ClientOptions, Cluster, Filesystem};
 use forebay_control::client::StagerClient;
-use forebay_control::stager::{DEFAULT_SOCKET, StagerReply, StagerRequest};
+use forebay_control::stager::{DEFAULT_SOCKET, Refusal, StagerReply, StagerRequest};
 use forebay_net::{ClusterKey, KeyError, Role};
 use forebay_site_config::SiteConfig;
 
-use super::{Frontend, Operation, Sessions, UsageError, values};
+use super::{Frontend, Operation, Refused, Sessions, UsageError, values};
 use crate::events::{self, Category, Severity};
 
 /// How long a command retries a request before it fails.
@@ -92,21 +92,36 @@ impl Connection {
 
     /// Returns a client of the stager, which needs no cluster key.
     pub fn stager(&self) -> anyhow::Result<StagerClient> {
-        Ok(self.site()?.map_or_else(|| StagerClient::new(DEFAULT_SOCKET), |site| site.stager_client()))
+        let stager = self.site()?.map_or_else(|| StagerClient::new(DEFAULT_SOCKET), |site| site.stager_client());
+        Ok(stager.acting_as(self.frontend.user()))
+    }
+
+    /// Whether the caller has no key and names none, at a site whose stager can answer instead.
+    pub fn is_users(&self) -> anyhow::Result<bool> {
+        let lacks_key =
+            || self.cluster_key().is_err_and(|error| matches!(error.downcast_ref(), Some(KeyError::Io { .. })));
+        Ok((self.frontend.user().is_some() || (!self.is_key_named() && lacks_key())) && self.site()?.is_some())
+    }
+
+    /// Whether the stager answers for this caller about the filesystem `fs`.
+    pub fn is_users_of(&self, fs: &str) -> anyhow::Result<bool> {
+        Ok(self.is_users()? && self.site()?.is_some_and(|site| site.storage.filesystem == fs))
+    }
+
+    /// Asks the stager, and turns a refusal into an error.
+    pub fn ask_stager(&self, request: StagerRequest) -> anyhow::Result<StagerReply> {
+        match self.stager()?.call(request)? {
+            StagerReply::Refused(it) => {
+                Err(Refused(Refusal { text: format!("{} ({})", it.text, it.code), ..it }).into())
+            }
+            reply => Ok(reply),
+        }
     }
 
     /// Asks the stager about the filesystem `fs` on behalf of a caller who has no cluster key. Returns `None` if the
     /// caller has the key or names one, or if `fs` is not the stager's filesystem.
     pub fn ask_without_key(&self, fs: &str, request: StagerRequest) -> anyhow::Result<Option<StagerReply>> {
-        let lacks_key =
-            self.cluster_key().is_err_and(|error| matches!(error.downcast_ref(), Some(KeyError::Io { .. })));
-        if self.is_key_named() || !lacks_key || self.site()?.is_none_or(|site| site.storage.filesystem != fs) {
-            return Ok(None);
-        }
-        match self.stager()?.call(request)? {
-            StagerReply::Refused(refusal) => anyhow::bail!("{} ({})", refusal.text, refusal.code),
-            reply => Ok(Some(reply)),
-        }
+        self.is_users_of(fs)?.then(|| self.ask_stager(request)).transpose()
     }
 
     /// Returns the site's access rules. An unusable site file has none.
@@ -121,6 +136,10 @@ impl Connection {
 
     /// Returns the path of the cluster key.
     pub fn key_file(&self) -> anyhow::Result<PathBuf> {
+        if self.frontend.user().is_some() {
+            let text = "a user's token reaches only the stager's filesystem".to_owned();
+            return Err(Refused(Refusal { exit_code: 2, code: "E-ACCESS-DENIED".into(), text }).into());
+        }
         let given = self.flags.key.clone().or_else(|| std::env::var_os("FOREBAY_KEY").map(PathBuf::from));
         Ok(match given {
             Some(path) => path,

@@ -12,7 +12,7 @@ use indicatif::ProgressBar;
 use crate::operations::{Connection, Operation, Refused, values};
 
 /// Interval between requests while waiting.
-const POLL: Duration = Duration::from_millis(300);
+pub(super) const POLL: Duration = Duration::from_millis(300);
 
 /// An operation on datasets.
 pub trait DatasetOperation {
@@ -23,7 +23,7 @@ pub trait DatasetOperation {
 /// Stage a source now, so that later jobs fetch nothing.
 #[derive(Args)]
 pub struct Prefetch {
-    /// The source, as in s3://bucket/prefix/ or file:///dir/.
+    /// The source, as in s3://bucket/prefix/ or file:///dir/, or a path of the filesystem.
     pub url: String,
     /// How long it is kept in preference to other data, as in 12h or 3d.
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = values::duration)]
@@ -177,7 +177,7 @@ fn reply(operation: &impl DatasetOperation, connection: &Connection) -> anyhow::
     Err(Refused(Refusal { exit_code, code, text }).into())
 }
 
-fn call(stager: &StagerClient, request: DatasetRequest) -> Result<DatasetReply, Refusal> {
+pub(super) fn call(stager: &StagerClient, request: DatasetRequest) -> Result<DatasetReply, Refusal> {
     match stager.call(StagerRequest::Dataset(request)) {
         Ok(StagerReply::Dataset(reply)) => Ok(reply),
         Ok(other) => Err(super::job::refusal(other, "datasets").0),
@@ -195,11 +195,11 @@ fn follow(
 ) -> Result<(DatasetReply, u8), Refusal> {
     let mut reply = call(stager, request.clone())?;
     let (target, patterns) = match request {
-        DatasetRequest::List { .. } | DatasetRequest::Unpin { .. } => return Ok((reply, 0)),
         DatasetRequest::Prefetch { uri, include, exclude, .. } => (uri, (&include[..], &exclude[..])),
         DatasetRequest::Pin { target } | DatasetRequest::Evict { target, .. } => (target, (&[][..], &[][..])),
+        _ => return Ok((reply, 0)),
     };
-    let (evicts, uid) = (matches!(request, DatasetRequest::Evict { .. }), nix::unistd::geteuid().as_raw());
+    let (evicts, uid) = (matches!(request, DatasetRequest::Evict { .. }), stager.uid());
     let is_meant = |dataset: &DatasetStatus| {
         let is_same = dataset.uid == uid && (&dataset.include[..], &dataset.exclude[..]) == patterns;
         evicts || ((dataset.pinned || dataset.keep_s.is_some()) && (is_same || !target.contains("://")))

@@ -27,7 +27,7 @@ pub fn is_unknown_name(error: &anyhow::Error) -> bool {
             _ => cause.downcast_ref::<ClusterError>(),
         };
         matches!(of_cluster, Some(ClusterError::NoFilesystem { .. } | ClusterError::NotFound { .. }))
-            || matches!(refusal_code(cause), Some("E-JOB-UNKNOWN" | "E-DATASET-UNKNOWN"))
+            || matches!(refusal_code(cause), Some("E-JOB-UNKNOWN" | "E-DATASET-UNKNOWN" | "E-WS-404"))
             || matches!(
                 cause.downcast_ref::<UsageError>(),
                 Some(

@@ -1,8 +1,10 @@
 //! Inspects and controls the staging of jobs, through the stager.
 
+use std::time::{Duration, Instant};
+
 use clap::Args;
-use forebay_control::client::{ClientError, JobId, StagerClient};
-use forebay_control::stager::{Amendment, Refusal, StagerReply, StagerRequest};
+use forebay_control::client::{ClientError, JobId, StagerClient, print};
+use forebay_control::stager::{Amendment, Refusal, StagerReply, StagerRequest, WaitFor};
 
 use crate::operations::{Connection, Operation, Refused, values};
 use crate::replies::jobs as replies;
@@ -33,6 +35,60 @@ impl Operation for Status {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         jobs(self.send(&connection.stager()?)?)
+    }
+}
+
+/// Wait until a job's inputs are ready, or its outputs are delivered.
+#[derive(Args)]
+pub struct Wait {
+    /// Slurm's job id, or a task as in 1234_7. An array's id waits for all its tasks.
+    pub job: JobId,
+    /// What to wait for: ready or out.
+    #[arg(long = "for", value_enum, default_value_t = Until::Ready)]
+    pub until: Until,
+    /// Longest wait, in seconds.
+    #[arg(long, value_name = "SECONDS", value_parser = values::seconds, default_value_t = 3600)]
+    pub timeout: u64,
+}
+
+/// The end of a stage.
+#[derive(Clone, Copy, clap::ValueEnum)]
+pub enum Until {
+    /// Inputs are ready.
+    Ready,
+    /// Outputs are delivered.
+    Out,
+}
+
+impl From<Until> for WaitFor {
+    fn from(until: Until) -> Self {
+        match until {
+            Until::Ready => Self::Ready,
+            Until::Out => Self::Out,
+        }
+    }
+}
+
+impl Operation for Wait {
+    type Reply = Jobs;
+
+    async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        /// A caller who has left is noticed after this long.
+        const ROUND: Duration = Duration::from_secs(30);
+        let (stager, began, until) = (connection.stager()?, Instant::now(), WaitFor::from(self.until));
+        loop {
+            let left = Duration::from_secs(self.timeout).saturating_sub(began.elapsed());
+            let reply = stager.await_job(self.job, until, left.min(ROUND))?;
+            let printed = print(&reply, Some(until));
+            match printed.exit_code {
+                7 if left > ROUND => tokio::task::yield_now().await,
+                exit_code @ 1.. if matches!(reply, StagerReply::Job(_)) => {
+                    let text = printed.text.trim_end().to_owned();
+                    return Err(Refused(Refusal { exit_code, code: String::new(), text }).into());
+                }
+                _ => return jobs(reply),
+            }
+        }
     }
 }
 
@@ -189,7 +245,7 @@ fn report(reply: StagerReply) -> anyhow::Result<replies::Report> {
 }
 
 /// Returns the error for a reply that is not about what was asked.
-pub(super) fn refusal(reply: StagerReply, asked: &str) -> Refused {
+pub fn refusal(reply: StagerReply, asked: &str) -> Refused {
     let text = format!("the stager's reply is not about {asked}; use the same release of Forebay");
     match reply {
         StagerReply::Refused(refusal) => Refused(refusal),

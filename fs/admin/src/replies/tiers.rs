@@ -19,6 +19,9 @@ pub struct Moved {
     /// What an import or export has left out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub left_out: Option<Vec<LeftOut>>,
+    /// The files that a user's recall or eviction has left alone, because they belong to others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub others_files: Option<u64>,
 }
 
 /// The result of a collection of evicted objects.

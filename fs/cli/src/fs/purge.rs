@@ -41,7 +41,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
                 let causes: Vec<String> = done.errors.iter().take(20).map(|error| printable(error)).collect();
                 let (restored, failed) = (total(done.restored), total(done.failed));
                 anyhow::bail!(
-                    "restored {restored}, but not {failed}: move away what is in their way, and try again: {}",
+                    "restored {restored}, but not {failed}: move away what is in their way, or give --to: {}",
                     causes.join("; ")
                 );
             }
@@ -138,7 +138,12 @@ pub fn usage(usage: &Usage) -> String {
     };
     let mut parts = vec![
         sums(usage, ("USER", false), |row| row.uid, user),
-        sums(usage, ("DIRECTORY", false), |row| row.directory.clone(), |path| printable(&path)),
+        sums(
+            usage,
+            ("DIRECTORY", false),
+            |row| row.name.as_ref().unwrap_or(&row.directory).clone(),
+            |path| printable(&path),
+        ),
         sums(usage, ("UNUSED FOR", true), |row| row.unused_for_s, age),
     ];
     parts.extend((usage.age_s > 0).then(|| format!("as of {} ago", short_duration(usage.age_s))));

@@ -3,7 +3,6 @@
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use forebay_client::Cluster;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use ratatui::layout::{Constraint, Layout};
 use ratatui::style::Style;
@@ -12,7 +11,7 @@ use ratatui::widgets::{Row, Table, Tabs};
 use ratatui::{DefaultTerminal, Frame};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{Figures, HOST_TIMEOUT, View};
+use super::{Figures, HOST_TIMEOUT, Source, View};
 
 /// Longest wait for a key before new figures are drawn.
 const KEY_WAIT: Duration = Duration::from_millis(200);
@@ -21,7 +20,7 @@ const SPACING: u16 = 2;
 const KEYS: &str = "j u n h f or Tab: view   Up Down: scroll   q: quit";
 
 /// Shows the figures and updates them, until the user quits or SIGTERM arrives.
-pub(super) async fn show(cluster: Cluster, first: Figures, view: View, interval: Duration) -> anyhow::Result<()> {
+pub(super) async fn show(source: Source, first: Figures, view: View, interval: Duration) -> anyhow::Result<()> {
     let (sender, updates) = channel();
     let (mut before, mut terminate) = (first.counters.clone(), signal(SignalKind::terminate())?);
     let mut screen = tokio::task::spawn_blocking(move || {
@@ -32,9 +31,11 @@ pub(super) async fn show(cluster: Cluster, first: Figures, view: View, interval:
     let update = async move {
         loop {
             tokio::time::sleep(interval).await;
-            // Without a newer map, the known hosts are asked.
-            let _ = tokio::time::timeout(HOST_TIMEOUT, cluster.refresh()).await;
-            if let Ok(figures) = Figures::fetch(&cluster, &before).await {
+            if let Source::Cluster(cluster) = &source {
+                // Without a newer map, the known hosts are asked.
+                let _ = tokio::time::timeout(HOST_TIMEOUT, cluster.refresh()).await;
+            }
+            if let Ok(figures) = Figures::fetch(&source, &before).await {
                 before.clone_from(&figures.counters);
                 if sender.send(figures).is_err() {
                     return;

@@ -44,6 +44,14 @@ pub struct Written {
 }
 
 impl Written {
+    /// Adds ranges that become holes.
+    #[must_use]
+    pub fn with_holes(mut self, holes: &[ByteRange]) -> Self {
+        self.extents.extend(holes.iter().map(|range| Extent { range: *range, location: Location::Hole }));
+        self.extents.sort_by_key(|extent| extent.range.offset);
+        self
+    }
+
     pub(crate) fn extend(&mut self, more: Self) {
         self.extents.extend(more.extents);
         self.receipts.extend(more.receipts);

@@ -1,4 +1,4 @@
-//! `forebay job out`, `checkpoint` and `generations`.
+//! `forebay job in`, `out`, `checkpoint` and `generations`.
 
 use std::time::{Duration, Instant};
 
@@ -9,6 +9,7 @@ use super::{ClientError, StagerClient};
 use crate::remote::random_hex;
 use crate::stager::{GOES_ON, OutRequest, Refusal, StagerReply, StagerRequest};
 use crate::text::short_size;
+use crate::user::InRequest;
 
 /// How long the stager may be away. A takeover needs about 40 s.
 const AWAY_MAX: Duration = Duration::from_secs(300);
@@ -17,6 +18,25 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(45);
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl StagerClient {
+    /// Has one more input staged for a job, and waits for it, also through a restart or a takeover of the stager.
+    pub fn add_input(&self, job: u32, directive: &str, timeout: Duration) -> Result<StagerReply, ClientError> {
+        let (began, mut heard, mut is_repeat) = (Instant::now(), Instant::now(), false);
+        loop {
+            let request = InRequest { job, directive: directive.to_owned(), is_repeat };
+            let reply = self.call_within(StagerRequest::In(request), REPLY_TIMEOUT);
+            match &reply {
+                _ if began.elapsed() >= timeout => return reply,
+                Ok(StagerReply::Refused(refusal)) if refusal.code == GOES_ON => {
+                    (heard, is_repeat) = (Instant::now(), true)
+                }
+                Err(ClientError::Away { .. }) if is_repeat && heard.elapsed() < AWAY_MAX => {}
+                _ => return reply,
+            }
+            // Polling leaves the stager's connections to other users.
+            std::thread::sleep(PAUSE);
+        }
+    }
+
     /// Has a copy taken, and waits through a restart or a takeover of the stager.
     pub fn copy(&self, mut request: OutRequest) -> Result<StagerReply, ClientError> {
         request.token = random_hex()

@@ -99,8 +99,13 @@ impl StagerClient {
         Ok(reply)
     }
 
-    /// `forebay job wait`. It may directly follow `sbatch`, before the stager's next poll of Slurm.
+    /// `forebay job wait`.
     pub fn wait_for(&self, id: JobId, until: WaitFor, timeout: Duration) -> Result<Printed, ClientError> {
+        self.await_job(id, until, timeout).map(|reply| print(&reply, Some(until)))
+    }
+
+    /// Waits for a job. The call may directly follow `sbatch`, before the stager's next poll of Slurm.
+    pub fn await_job(&self, id: JobId, until: WaitFor, timeout: Duration) -> Result<StagerReply, ClientError> {
         let began = Instant::now();
         loop {
             let timeout_ms = u64::try_from(timeout.saturating_sub(began.elapsed()).as_millis()).unwrap_or(u64::MAX);
@@ -111,7 +116,7 @@ impl StagerClient {
                 whole_array: id.task.is_none(),
             })?;
             if !is_unknown(&reply) || began.elapsed() >= timeout.min(DISCOVERY) {
-                return Ok(print(&reply, Some(until)));
+                return Ok(reply);
             }
             std::thread::sleep(DISCOVERY_POLL);
         }

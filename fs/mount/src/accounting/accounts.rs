@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-use forebay_wire::activity::{ActivityRow, IoCounts, REPORT_INTERVAL_MS, ROWS_PER_MESSAGE};
+use forebay_wire::activity::{ActivityRow, IoCounts, REPORT_INTERVAL_MS, ROWS_PER_MESSAGE, Waits};
 
 /// Most accounts. One more, with [`OTHER_USERS`], takes the rest, and all of them fit one report.
 const MAX_ACCOUNTS: usize = ROWS_PER_MESSAGE - 1;
@@ -35,6 +35,7 @@ pub(super) struct Account {
     /// The number of operations in the last report that a host took.
     delivered: u64,
     changed: Instant,
+    pub waits: Waits,
     /// The written bytes that deduplication has found.
     pub deduplicated_bytes: u64,
     /// How many of those a host knows of.
@@ -73,6 +74,7 @@ impl Accounts {
                 reported: none,
                 delivered: 0,
                 changed: now,
+                waits: Waits::default(),
                 deduplicated_bytes: 0,
                 delivered_deduplicated_bytes: 0,
             }
@@ -111,6 +113,12 @@ impl Accounts {
     pub fn deduplicated(&self) -> Vec<(u64, u64)> {
         let due = self.table.values().filter(|account| account.is_due() && account.deduplicated_bytes > 0);
         due.map(|account| (account.id, account.deduplicated_bytes)).collect()
+    }
+
+    /// The same for the waits of jobs.
+    pub fn waits(&self) -> Vec<(u64, Waits)> {
+        let due = self.table.iter().filter(|((_, job), account)| job.is_some() && account.is_due());
+        due.map(|(_, account)| (account.id, account.waits)).collect()
     }
 
     /// Records that a host has a result of [`Self::deduplicated`].

@@ -8,13 +8,12 @@ mod accounts;
 mod groups;
 mod jobs;
 
-use std::collections::hash_map::Entry;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use forebay_client::{Author, Filesystem};
-use forebay_wire::activity::{IoCounts, REPORT_INTERVAL_MS};
+use forebay_wire::activity::{Call, IoCounts, REPORT_INTERVAL_MS, Waits};
 use forebay_wire::stats::{LATENCY_BOUNDS_US, Latencies, Operation};
 use rustc_hash::FxHashMap;
 
@@ -50,13 +49,15 @@ pub(crate) enum DataPath {
 pub(crate) enum Work {
     Read(u64),
     Write(u64),
-    Metadata,
+    /// Any other request, with its kind if a report names that.
+    Metadata(Option<Call>),
 }
 
 #[derive(Debug)]
 struct Thread {
     /// What has not moved to an account yet.
     counts: IoCounts,
+    waits: Waits,
     /// The same for the bytes that deduplication has saved.
     deduplicated_bytes: u64,
     job: Option<u32>,
@@ -81,7 +82,7 @@ impl Shard {
         let operation = match work {
             Work::Read(_) => Operation::Read,
             Work::Write(_) => Operation::Write,
-            Work::Metadata => Operation::Metadata,
+            Work::Metadata(_) => Operation::Metadata,
         };
         let latencies = &mut self.latencies[operation as usize];
         latencies.buckets[LATENCY_BOUNDS_US.iter().take_while(|bound| time_us > **bound).count()] += 1;
@@ -125,11 +126,11 @@ impl Accounting {
         let (mut shard, time_us) = (self.shard(key.0), time.as_micros() as u64);
         shard.record_latency(work, time_us);
         let is_full = shard.threads.len() >= THREADS_PER_SHARD;
-        let mut counts = match shard.threads.entry(key) {
-            Entry::Occupied(thread) => return record(&mut thread.into_mut().counts, path, work, time_us),
-            Entry::Vacant(_) => IoCounts::default(),
-        };
-        record(&mut counts, path, work, time_us);
+        if let Some(thread) = shard.threads.get_mut(&key) {
+            return record((&mut thread.counts, &mut thread.waits), path, work, time_us);
+        }
+        let (mut counts, mut waits) = (IoCounts::default(), Waits::default());
+        record((&mut counts, &mut waits), path, work, time_us);
         if is_full {
             drop(shard);
             lock(&self.accounts).add(None, key.1, &counts, Instant::now());
@@ -140,7 +141,7 @@ impl Accounting {
         let (is_guess, is_known) = (guess.is_some(), guess.is_some() || key.0 == 0);
         shard.threads.insert(
             key,
-            Thread { counts, deduplicated_bytes: 0, job: guess.flatten(), is_known, is_guess, since: now },
+            Thread { counts, waits, deduplicated_bytes: 0, job: guess.flatten(), is_known, is_guess, since: now },
         );
         drop(shard);
         if !is_known {
@@ -174,8 +175,9 @@ impl Accounting {
                     (thread.is_known, thread.since) = (false, now);
                     self.queue((*key, None, None));
                 } else if thread.is_known || waited >= LOOKUP_TIME {
-                    accounts.add(thread.job, key.1, &std::mem::take(&mut thread.counts), now).deduplicated_bytes +=
-                        std::mem::take(&mut thread.deduplicated_bytes);
+                    let account = accounts.add(thread.job, key.1, &std::mem::take(&mut thread.counts), now);
+                    account.deduplicated_bytes += std::mem::take(&mut thread.deduplicated_bytes);
+                    account.waits.add(&std::mem::take(&mut thread.waits));
                     thread.since = now;
                     // Slurm opens a task's output files before the task has its environment.
                     if thread.job.is_none() && is_alive() {
@@ -215,12 +217,12 @@ impl Accounting {
     pub(crate) async fn report(&self, fs: &Filesystem, node: &str) {
         fs.take_deduplicated().into_iter().for_each(|(author, bytes)| self.count_deduplicated(author, bytes));
         let now = Instant::now();
-        let (rows, deduplicated) = {
+        let (rows, deduplicated, waits) = {
             let mut accounts = self.collect(now);
-            (accounts.changes(now, node, fs.name()), accounts.deduplicated())
+            (accounts.changes(now, node, fs.name()), accounts.deduplicated(), accounts.waits())
         };
         let sent: Vec<_> = rows.iter().map(|row| ((row.job, row.uid), row.total.operations())).collect();
-        if fs.cluster().report_activity(rows, deduplicated.clone()).await {
+        if fs.cluster().report_activity(rows, deduplicated.clone(), waits).await {
             let mut accounts = lock(&self.accounts);
             accounts.delivered(&sent);
             accounts.delivered_deduplicated(&deduplicated);
@@ -236,11 +238,14 @@ impl Accounting {
     }
 }
 
-fn record(counts: &mut IoCounts, path: DataPath, work: Work, time_us: u64) {
+fn record((counts, waits): (&mut IoCounts, &mut Waits), path: DataPath, work: Work, time_us: u64) {
     let (side, bytes) = match work {
         Work::Read(bytes) => (&mut counts.read, bytes),
         Work::Write(bytes) => (&mut counts.write, bytes),
-        Work::Metadata => {
+        Work::Metadata(call) => {
+            if let Some(call) = call {
+                waits.record(call, time_us);
+            }
             counts.metadata_operations += 1;
             counts.metadata_time_us += time_us;
             return;

@@ -295,7 +295,7 @@ impl<'a> Source<'a> {
     /// Visits one tree, and returns the directories that its links lead to.
     async fn walk<'v>(&self, tree: &Tree, visit: &Visit<'v>) -> Result<Vec<Tree>, TierError> {
         let (linked, skipped) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
-        let (how, later) = (WalkOptions { cred: self.cred.clone(), respect_holds: false, for_copy: true }, &linked);
+        let (how, later) = (WalkOptions { cred: self.cred.clone(), for_copy: true, ..WalkOptions::ROOT }, &linked);
         // A directory that is left out is not read, so it cannot fail the export.
         let enters = |below: &str| {
             let path = name::join(&tree.path, below);

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use forebay_client::SmallFile;
 use forebay_tier::origin::{self, Origin, Tracked};
+use forebay_tier::recall::{HOLE_BYTES, zero_runs};
 use forebay_types::{ByteRange, Errno, Extent, LifetimeClass, Location, limits};
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
@@ -67,10 +68,13 @@ async fn fetch_all(work: &Work, files: &[RecallItem<'_>]) -> Vec<Option<SmallFil
     let fetch_one = |at: usize| {
         let file = &files[at];
         let fetching = async move {
-            fetch(file.subject(work), file.range, stop).await.unwrap_or_else(|error| {
+            let fetched = fetch(file.subject(work), file.range, stop).await.unwrap_or_else(|error| {
                 stop.fetch_or(error.is_transient(), Ordering::Relaxed);
                 None
-            })
+            })?;
+            // A shared stripe has no holes.
+            let is_hole = |(run, is_zero): &(ByteRange, bool)| *is_zero && run.len >= HOLE_BYTES;
+            (!file.is_sparse || !zero_runs(0, &fetched.data).iter().any(is_hole)).then_some(fetched)
         };
         fetching.boxed()
     };

@@ -1,9 +1,12 @@
 //! Brings warm data back to the hot drives.
 //!
-//! The shards' leaders rewrite it, which keeps small files packed and shared data shared. Whatever is warm after that,
-//! for example because hosts are down and new stripes are too narrow for it, is copied extent by extent.
+//! The shards' leaders rewrite it, which keeps small files packed and shared data shared. While hosts are down, new
+//! stripes can be too narrow for that. Data that only one file has is then copied extent by extent. Shared data stays
+//! warm, where it can be read too.
 
-use forebay_types::{Attr, ByteRange, FileKind};
+use std::collections::BTreeSet;
+
+use forebay_types::{Attr, ByteRange, FileKind, StripeId};
 use forebay_wire::map::DriveClass;
 use forebay_wire::tier::TierError;
 use futures::future::FutureExt;
@@ -24,7 +27,7 @@ struct Batch<'a> {
 }
 
 /// Promotes a range of a file, or everything below a directory.
-pub(super) async fn run(work: &Work, root: Attr, range: ByteRange) -> Result<(), TierError> {
+pub(super) async fn run(work: &Work, root: Attr, range: ByteRange, how: WalkOptions) -> Result<(), TierError> {
     if !work.retry(|| work.stores.map()).await?.has_warm_drives() {
         return Ok(());
     }
@@ -42,7 +45,7 @@ pub(super) async fn run(work: &Work, root: Attr, range: ByteRange) -> Result<(),
         if batch.migration.add(attr.ino, &placed.stripes) { batch.promote(work).await } else { Ok(()) }
     };
     let visit = |found| queue(found).map(|queued| queued.unwrap_or_else(|error| work.failed(error))).boxed();
-    walk::each(work, root, WalkOptions::ROOT, visit).await?;
+    walk::each(work, root, how, visit).await?;
     batch.lock().await.promote(work).await
 }
 
@@ -52,12 +55,13 @@ impl Batch<'_> {
         let Some((first, ..)) = files.first() else { return Ok(()) };
         let needed: u64 = files.iter().map(|(.., bytes)| bytes).sum();
         work.retry_on_fs(&first.path, |fs| async move { fs.need_unreserved(needed).await }).await?;
-        if let Err(error) = self.migration.flush().await {
-            tracing::debug!(%error, "warm stripes cannot be rewritten; their files are copied");
-        }
+        let rewritten = self.migration.flush().await;
+        let rewritten = rewritten.inspect_err(|error| tracing::debug!(%error, "warm stripes cannot be rewritten"));
+        let kept = rewritten.ok().map(|_| self.migration.take_kept());
+        let kept = kept.as_ref();
         let finish = |(Found { path, attr, .. }, range, _): (Found, ByteRange, u64)| {
             let copy = async move {
-                match work.retry(|| copy_rest(Subject { work, path: &path, ino: attr.ino }, range)).await {
+                match work.retry(|| copy_rest(Subject { work, path: &path, ino: attr.ino }, range, kept)).await {
                     Err(error) if !is_gone(&error) => work.failed(error),
                     _ => {}
                 }
@@ -69,14 +73,15 @@ impl Batch<'_> {
     }
 }
 
-/// Exchanges the extents that are still warm for hot copies.
-async fn copy_rest(subject: Subject<'_>, range: ByteRange) -> Result<(), TierError> {
+/// Exchanges the warm extents in the `kept` stripes, or else all, for hot copies.
+async fn copy_rest(subject: Subject<'_>, range: ByteRange, kept: Option<&BTreeSet<StripeId>>) -> Result<(), TierError> {
     let Subject { work, path, ino } = subject;
     let (map, fs, mut at) = (work.stores.map().await?, work.filesystem().await?, range.offset);
     while at < range.end() {
         let window = window(range, at);
         let (attr, extents) = subject.look(window).await?;
-        let warm = Vec::from_iter(extents.iter().filter(|it| map.extent_class(it) == Some(DriveClass::Warm)));
+        let is_due = |id| map.stripe_class(id) == DriveClass::Warm && kept.is_none_or(|kept| kept.contains(&id));
+        let warm = Vec::from_iter(extents.iter().filter(|it| it.location.stripe().is_some_and(|at| is_due(at.stripe))));
         if !warm.is_empty() {
             let known = OriginTracker::from(OriginTracker::origin_of(&subject, &attr, &extents).await?);
             for extent in warm {

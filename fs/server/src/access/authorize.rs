@@ -224,7 +224,7 @@ impl<'a> Principal<'a> {
             C::Relay { .. } => Ok(()),
             C::ReportActivity(rows) => rows.iter().try_for_each(|row| self.named(&row.filesystem).map(drop)),
             // The ids of rows are random, so only those who may report or read the rows have them.
-            C::ReportDeduplicated(_) | C::Deduplicated(_) => Ok(()),
+            C::ReportDeduplicated(_) | C::Deduplicated(_) | C::ReportWaits(_) | C::Waits(_) => Ok(()),
             C::DataKeys { fs, .. } => self.readable(*fs).map(drop),
             C::Activity(_) | C::RecordEvent { .. } | C::AccessPolicy { .. } if self.is_admin() => Ok(()),
             C::AccessPolicy { .. } => self.stager(self.exports(), "inspect the cluster").map(drop),
@@ -368,6 +368,7 @@ impl<'a> Principal<'a> {
             | R::ReadSorted { .. }
             | R::ListSubtrees { .. }
             | R::Layout { .. }
+            | R::PartAttr { .. }
             | R::ReadLink { .. }
             | R::GetXattr { .. }
             | R::ListXattr { .. }
@@ -395,6 +396,7 @@ impl<'a> Principal<'a> {
             | R::Adopt { .. }
             | R::Acquire { .. }
             | R::DelegateSubtrees { .. }
+            | R::Split { .. }
             | R::GrantQuota { .. } => (true, true),
             R::Fsck(FsckRead::ColdFiles { .. } | FsckRead::ObjectUses { .. })
             | R::Snapshot(SnapshotRead::Space { .. } | SnapshotRead::Ids)
@@ -576,6 +578,8 @@ impl<'a> Principal<'a> {
             S::Import { fs, tier, .. } | S::Evict { fs, tier, .. } | S::Export { fs, tier, .. } => {
                 self.stager_of_tier(Some(*fs), *tier)
             }
+            S::Own { fs, evict_to: Some(tier), .. } => self.stager_of_tier(Some(*fs), *tier),
+            S::Own { fs, .. } => self.stager_of(*fs, "act for a user").map(drop),
             S::Job(task) => self.stager_of_tier(Some(task.place().0), task.place().1),
             S::Stage(staging) => self.stager_of_tier(Some(staging.fs), staging.tier),
             S::Deliver(delivery) => self.stager_of_tier(Some(delivery.fs), delivery.tier),

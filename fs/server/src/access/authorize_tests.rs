@@ -94,6 +94,7 @@ fn names(table: &[(&str, &str)]) -> BTreeSet<String> {
 fn each_role_and_rule_allows_exactly_its_requests() {
     let mut expected = names(&[
         ("cluster", "Identify GetMap CurrentMap Status Level HostLevel RenewSession CloseSession"),
+        ("cluster", "ReportWaits Waits"),
         ("cluster", "ReportDeduplicated Deduplicated KeepSession Relay ReportLoss Details Space WarmSpace"),
         ("lease", "Poll Give Offer Withdraw"),
         ("tier", "Poll Cancel LeftOut Destination"),
@@ -118,7 +119,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
             "Lookup GetAttr GetAttrs Permissions ReadDir ReadPart Layout ReadLink GetXattr ListXattr Extents Class",
         ),
         ("read", "Statfs Quotas OwnerUsage QuotaDir Owners FrozenInodes FrozenLookup Close CloseAll OpenNext Fsck"),
-        ("read", "Open ReadSorted Dedup Charge ListSubtrees CheckUse"),
+        ("read", "Open ReadSorted Dedup Charge ListSubtrees PartAttr CheckUse"),
         ("mutate", "EndSession AccessedAll"),
         ("tier", "Start ReadColdOf"),
         ("task", "Recall"),
@@ -128,7 +129,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
     let writes = [
         ("chunk", "Put"),
         ("cluster", "GrantSpace"),
-        ("read", "Register Exclusive WriteLease Delegate Adopt Acquire GrantQuota DelegateSubtrees"),
+        ("read", "Register Exclusive WriteLease Delegate Adopt Acquire GrantQuota DelegateSubtrees Split"),
         (
             "mutate",
             "Create Mkdir CreateTree Tmpfile Unlink Rmdir Rename Link SetAttr SetXattr RemoveXattr Fallocate Reserve",
@@ -150,7 +151,7 @@ fn each_role_and_rule_allows_exactly_its_requests() {
         ("mutate", "Quota"),
         ("quota", "Set Unset Whole Assign"),
         ("tier", "Probe Survey Generations"),
-        ("task", "Import Stage Evict Export Deliver Remove Job Warm"),
+        ("task", "Import Stage Evict Export Deliver Remove Job Warm Own"),
     ];
     check(&staging, CredentialRole::Stager, &[rule(false)]);
     let administering = [

@@ -3,17 +3,17 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-use forebay_wire::activity::{ActivityQuery, ActivityRow, ActivityRows, NAME_MAX_BYTES, ROWS_PER_MESSAGE};
+use forebay_wire::activity::{ActivityQuery, ActivityRow, ActivityRows, NAME_MAX_BYTES, ROWS_PER_MESSAGE, Waits};
 
-/// Most rows in the table, which then takes about 30 MiB.
+/// Most rows in the table, which then takes about 35 MiB.
 const MAX_ROWS: usize = 28_000;
 /// Rows that are dropped at once when the table is full.
 const DROPPED_ROWS: usize = MAX_ROWS / 16;
 /// How long a row is shown after its last report: 7 days.
 const KEEP_MS: u64 = 7 * 24 * 3_600_000;
 
-/// Rows by their id, each with the time of its last report and the bytes that deduplication has saved.
-type Rows = HashMap<u64, (u64, ActivityRow, u64)>;
+/// Rows by their id, each with the time of its last report, the bytes that deduplication has saved, and its waits.
+type Rows = HashMap<u64, (u64, ActivityRow, (u64, Waits))>;
 
 /// A bounded table of rows.
 #[derive(Default)]
@@ -50,8 +50,8 @@ impl ActivityTable {
             }
             shorten(&mut row.node);
             shorten(&mut row.filesystem);
-            let saved_bytes = rows.get(&row.id).map_or(0, |(.., saved_bytes)| *saved_bytes);
-            rows.insert(row.id, (now_ms, row, saved_bytes));
+            let details = rows.get(&row.id).map(|(.., details)| *details).unwrap_or_default();
+            rows.insert(row.id, (now_ms, row, details));
         }
     }
 
@@ -59,14 +59,28 @@ impl ActivityTable {
     pub fn record_deduplicated(&self, saved: &[(u64, u64)]) {
         let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
         for &(id, bytes) in saved {
-            rows.entry(id).and_modify(|(.., known)| *known = bytes.max(*known));
+            rows.entry(id).and_modify(|(.., (known, _))| *known = bytes.max(*known));
         }
     }
 
     /// Returns those of the rows in which deduplication has saved bytes, with the bytes.
     pub fn deduplicated(&self, ids: &[u64]) -> Vec<(u64, u64)> {
         let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
-        ids.iter().filter_map(|id| Some((*id, rows.get(id)?.2))).filter(|(_, bytes)| *bytes > 0).collect()
+        ids.iter().filter_map(|id| Some((*id, rows.get(id)?.2.0))).filter(|(_, bytes)| *bytes > 0).collect()
+    }
+
+    /// Stores the waits in rows that are in the table.
+    pub fn record_waits(&self, reported: &[(u64, Waits)]) {
+        let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+        for (id, waits) in reported {
+            rows.entry(*id).and_modify(|(.., (_, known))| known.catch_up(waits));
+        }
+    }
+
+    /// Returns the waits in these rows.
+    pub fn waits(&self, ids: &[u64]) -> Vec<(u64, Waits)> {
+        let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+        ids.iter().take(ROWS_PER_MESSAGE).filter_map(|id| Some((*id, rows.get(id)?.2.1))).collect()
     }
 
     /// Returns the rows that match, the latest first.

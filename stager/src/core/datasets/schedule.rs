@@ -90,6 +90,11 @@ impl Record {
 }
 
 impl super::Catalog {
+    /// The last measurement of the hot tier.
+    pub(crate) fn hot_tier(&self) -> Option<super::Space> {
+        self.ledger.space
+    }
+
     /// Creates the record of an input's dataset if there is none. An input that release 0.1.0 staged brings its state.
     fn register(&mut self, now: Millis, record: &Record, input: &InputRecord) {
         let Some(id) = input.dataset else { return };
@@ -97,12 +102,13 @@ impl super::Catalog {
             return;
         }
         let (uri, include, exclude) = (input.uri.clone(), input.include.clone(), input.exclude.clone());
-        let source = Source { uid: record.seen.uid, gid: record.seen.gid, uri, include, exclude };
+        let source = Source { uid: record.seen.uid, gid: record.seen.gid, uri, include, exclude, link: None };
         let mut dataset = Dataset::new(id, source, input.probed.clone(), now);
-        if input.imported.is_some() {
+        dataset.linked_from = input.link.as_ref().and_then(|it| self.link_at(&it.path)).map(|it| it.source.uri.clone());
+        if input.imported.is_some() && !input.is_path() {
             (dataset.inode, dataset.imported, dataset.has_data) = (input.inode, input.imported, true);
         }
-        if input.hot {
+        if input.hot && !input.is_path() {
             (dataset.residency, dataset.hot_bytes) = (Residency::Hot, dataset.bytes());
         }
         self.datasets.insert(id, dataset);
@@ -124,14 +130,40 @@ impl super::Catalog {
             if dataset.inode.is_some_and(|known| known != inode) {
                 dataset.lose_directory();
             }
+            let is_older = dataset.verified_ms.is_none_or(|at| at / 1000 <= record.seen.submit_s);
+            if input.is_path() && is_older && dataset.residency == Residency::Hot && dataset.running.is_none() {
+                dataset.count_again();
+            }
             dataset.verified_ms = dataset.verified_ms.filter(|at| now < at + VERIFY_AFTER_MS);
             dataset.has_data = true;
-            dataset.begin_use(now, input.probed.as_ref());
+            dataset.begin_use(now);
+            if !input.is_earlier {
+                dataset.note_listed(now, input.probed.as_ref());
+            }
         });
+        if let Some(used) = &input.link {
+            self.edit(used.version, |version| {
+                version.begin_use(now);
+                version.has_data |= used.mounted.is_some();
+            });
+            self.news.remove(&used.version);
+        }
         // The other jobs of a hot dataset have nothing to learn from this.
         if !had_news && self.get(id).is_some_and(|dataset| dataset.residency == Residency::Hot) {
             self.news.remove(&id);
         }
+    }
+
+    /// Returns the version of an input's selection whose id starts with `wanted`, if the user still has its names.
+    pub(crate) fn find_version(&self, uid: u32, input: &InputRecord, wanted: &str) -> Option<&Dataset> {
+        self.datasets.values().filter(|it| it.has_names() && it.probed.is_some()).find(
+            |Dataset { id, source, .. }| {
+                (source.uid, &source.include, &source.exclude, &source.link)
+                    == (uid, &input.include, &input.exclude, &None)
+                    && source.uri.trim_end_matches('/') == input.uri.trim_end_matches('/')
+                    && id.to_string().starts_with(wanted)
+            },
+        )
     }
 
     /// Notes that a job has dropped its hold.
@@ -158,8 +190,11 @@ impl Core {
             (catalog.dirty, catalog.wake_ms, catalog.last_pass_ms) = (false, None, now);
             catalog.earliest_pass_ms = now + ((catalog.jobs.len() + catalog.datasets.len()) / ENTRIES_PER_MS) as Millis;
             self.check_upstream(now, effects);
+            self.follow_sources(now, effects);
+            self.drive_links(now, effects);
             self.catalog.drive_prefetches(now, &self.policy, effects);
             let demands = self.demands(now);
+            self.catalog.remove_versions(now, &demands);
             self.allocate(now, &demands, effects);
             // Granting space has changed the jobs that want data.
             let demands = self.demands(now);
@@ -171,11 +206,20 @@ impl Core {
                     |record: &Record| record.stage > Stage::Staging && record.inputs.iter().all(|it| it.hot);
                 let jobs = demands.get(&id).into_iter().flat_map(|demand| &demand.jobs);
                 let jobs: Vec<_> = jobs.filter(|key| !self.records.get(key).is_some_and(is_served)).collect();
-                let (first, later) = jobs.split_at(jobs.len().min(JOBS_AT_ONCE));
-                first.iter().for_each(|key| self.touch(now, key, effects, |_| {}));
-                later.iter().for_each(|key| self.live.set_wake(key, Some(now)));
+                self.drive_jobs(now, jobs.into_iter(), effects);
             }
         }
+    }
+
+    /// Drives the first of some jobs now, and the others in the next steps.
+    pub(super) fn drive_jobs<'a>(
+        &mut self,
+        now: Millis,
+        mut jobs: impl Iterator<Item = &'a JobKey>,
+        effects: &mut Vec<Effect>,
+    ) {
+        jobs.by_ref().take(JOBS_AT_ONCE).for_each(|key| self.touch(now, key, effects, |_| {}));
+        jobs.for_each(|key| self.live.set_wake(key, Some(now)));
     }
 
     /// Tells the core how long the step at `began` took. If that had a slow pass, the next one waits, so that on a slow
@@ -214,6 +258,11 @@ impl Core {
         for record in self.scheduled() {
             let rank = self.rank(record, now);
             for input in &record.inputs {
+                if let Some(used) = &input.link {
+                    let demand = demands.entry(used.version).or_default();
+                    demand.protected |= !input.dropped;
+                    demand.jobs.extend((demand.jobs.last() != Some(&record.key)).then(|| record.key.clone()));
+                }
                 let Some(id) = input.dataset else { continue };
                 let demand = demands.entry(id).or_default();
                 if demand.jobs.last() != Some(&record.key) {
@@ -223,7 +272,8 @@ impl Core {
                 if input.skipped.is_some() {
                     continue;
                 }
-                demand.import |= record.is_staging() || record.has_space();
+                // An import would give an earlier version the files of today.
+                demand.import |= (record.is_staging() || record.has_space()) && !input.is_earlier;
                 if record.has_space() && demand.first_job.as_ref().is_none_or(|(first, _)| rank < *first) {
                     demand.first_job = Some((rank, record.key.clone()));
                 }
@@ -236,6 +286,7 @@ impl Core {
             demand.kept |= prefetch.admitted;
             demand.protected |= prefetch.admitted && prefetch.until_ms.is_none();
         }
+        self.catalog.link_demands(&mut demands);
         demands
     }
 }

@@ -43,7 +43,7 @@ impl Space {
         self.total_bytes.saturating_sub(self.free_bytes)
     }
 
-    pub(super) fn percent(self, percent: u8) -> u64 {
+    pub(in crate::core) fn percent(self, percent: u8) -> u64 {
         (u128::from(self.total_bytes) * u128::from(percent) / 100) as u64
     }
 }
@@ -172,7 +172,11 @@ impl Catalog {
             }
             filling.extend((dataset.residency == Residency::Filling).then_some(dataset.content));
         }
+        let held: Vec<_> = self.datasets.values().filter(|it| it.is_holding).filter_map(Dataset::place).collect();
         let judge = |dataset: &Dataset| {
+            if !dataset.is_spare() || held.iter().any(|(path, _)| dataset.overlaps(path)) {
+                return None;
+            }
             let idle = dataset.running.is_none() && !dataset.is_leaving() && dataset.retry_at_ms <= now;
             let worth = match demands.get(&dataset.id) {
                 _ if !dataset.has_data || !idle || filling.contains(&dataset.content) => return None,
@@ -324,7 +328,8 @@ impl Core {
         let pins = catalog.prefetches.values().filter(|prefetch| prefetch.admitted && prefetch.until_ms.is_none());
         let pinned: BTreeSet<Uuid> = pins.filter_map(|pin| Some(catalog.get(pin.dataset?)?.content)).collect();
         let mut sizes = BTreeMap::new();
-        for dataset in catalog.datasets.values().filter(|d| d.has_data && !pinned.contains(&d.content)) {
+        for dataset in catalog.datasets.values().filter(|d| d.has_data && d.is_spare() && !pinned.contains(&d.content))
+        {
             if dataset.probed.is_none() && dataset.evict_problem.is_none() {
                 return true;
             }

@@ -46,6 +46,7 @@ impl Core {
         for key in missing {
             self.touch(now, &key, effects, |reconciler| reconciler.record.missing_since_ms = Some(now));
         }
+        self.forget_sought(now);
         self.live.ignored.retain(|job, _| ids.contains(job));
         self.live.candidates.retain(|job, _| ids.contains(job));
         self.live.array_scripts.retain(|array, _| arrays.contains(array));
@@ -131,6 +132,9 @@ impl Core {
     /// Decides whether a job without a record is ignored, admitted, or needs its script fetched.
     fn consider(&mut self, now: Millis, job: SlurmJob, effects: &mut Vec<Effect>) {
         if !self.is_unseen(&job) {
+            if let Some(record) = self.sought_record(now, &job) {
+                self.insert(now, record, effects);
+            }
             return;
         }
         if is_plain_dependant(&job) {
@@ -164,8 +168,13 @@ impl Core {
         let key = JobKey { cluster: self.policy.cluster.clone(), job: job.job, submit_s: job.submit_s };
         self.live.expected_start_s.extend(job.start_s.take().map(|at| (key.clone(), at)));
         let seen = job.clone();
-        let mut record = new_record(key.clone(), job, (script, read), now, &self.policy);
+        let mut record = new_record(key, job, (script, read), now, &self.policy);
         record.observe(&seen);
+        self.insert(now, record, effects);
+    }
+
+    fn insert(&mut self, now: Millis, record: Record, effects: &mut Vec<Effect>) {
+        let key = record.key.clone();
         effects.push(Effect::Journal(Box::new(record.clone())));
         let older = self.by_job.insert(key.job, key.clone());
         self.records.insert(key.clone(), record);

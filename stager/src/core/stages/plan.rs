@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use forebay_control::node::FaultClass;
 use forebay_control::stager::Problem;
-use forebay_directive::{Directives, Gate, Notify, Ready, Scratch, Substitutions, mark};
+use forebay_directive::{Directives, Gate, Notify, Ready, Scratch, Substitutions, Version, mark};
 
+use crate::core::datasets::below;
 use crate::core::effect::ScratchDir;
 use crate::core::ids::{JobKey, Millis};
 use crate::core::options::JobOptions;
@@ -83,38 +84,42 @@ pub fn substitutions(job: &SlurmJob) -> Substitutions {
     }
 }
 
-fn inputs(directives: &Directives, with: &Substitutions, lazy: bool) -> Result<Vec<InputRecord>, Problem> {
+pub(in crate::core) fn inputs(
+    directives: &Directives,
+    with: &Substitutions,
+    lazy: bool,
+) -> Result<Vec<InputRecord>, Problem> {
     let one = |input: &forebay_directive::Input| {
         let place = input.source.resolve(with).map_err(expand_problem)?;
         Ok(InputRecord {
             name: input.name.clone(),
             uri: place.to_string(),
-            unpinned_uri: None,
-            damaged_generation: None,
             include: input.include.clone(),
             exclude: input.exclude.clone(),
             wait_hot: !lazy && input.ready != Ready::Nothing && !input.source.is_snapshot(),
             ready_percent: if let Ready::Percent(percent) = input.ready { Some(percent) } else { None },
-            streamed: false,
-            probed: None,
-            dataset: None,
-            snapshot: None,
-            inode: None,
-            imported: None,
-            hot: false,
-            recalled_bytes: 0,
-            dropped: false,
-            skipped: None,
             cow: input.is_writable,
-            cloned: false,
+            follows: input.version == Version::Latest,
+            wanted: if let Version::Id(id) = &input.version { Some(id.clone()) } else { None },
+            ..InputRecord::default()
         })
     };
     directives.inputs.iter().map(one).collect()
 }
 
-fn outputs(directives: &Directives, with: &Substitutions) -> Result<Vec<OutputRecord>, Problem> {
+/// Returns the problem of a path that is not in the filesystem. `code` starts with `E-IN` or `E-OUT`.
+#[must_use]
+pub fn outside_problem(code: &str, path: &str, mount: &str) -> Problem {
+    let remedy = "name a path below that, or a URL such as file:///dir/";
+    user_problem(code, format!("{path} is not in the filesystem at {mount}"), remedy)
+}
+
+fn outputs(directives: &Directives, with: &Substitutions, mount: &str) -> Result<Vec<OutputRecord>, Problem> {
     let one = |output: &forebay_directive::Output| {
         let path = output.path.resolve(with).map_err(expand_problem)?;
+        if output.path.scratch().is_empty() && below(mount, &path).is_none() {
+            return Err(outside_problem("E-OUT-PATH", &path, mount));
+        }
         let uri = output.destination.resolve(with).map_err(expand_problem)?.to_string();
         Ok(OutputRecord {
             conflict: output.conflict,
@@ -130,6 +135,7 @@ fn outputs(directives: &Directives, with: &Substitutions) -> Result<Vec<OutputRe
                 .transpose()
                 .map_err(expand_problem)?,
             every_ms: output.every_s.map(|seconds| seconds.saturating_mul(1000)),
+            evicted: output.evicts.then_some(false),
             ..OutputRecord::new(Scratch::directory(output.path.scratch()), path, uri, output.when)
         })
     };
@@ -166,7 +172,8 @@ pub fn new_record(
     };
     let with = substitutions(&job);
     warnings.extend(super::checkpoints::shared_by_array(&directives, &with));
-    let both = inputs(&directives, &with, gate == Gate::Lazy).and_then(|i| Ok((i, outputs(&directives, &with)?)));
+    let both = inputs(&directives, &with, gate == Gate::Lazy)
+        .and_then(|i| Ok((i, outputs(&directives, &with, &policy.mount)?)));
     let (inputs, outputs) = both.unwrap_or_else(|problem| {
         blocked = Some(problem);
         (Vec::new(), Vec::new())
@@ -195,6 +202,8 @@ pub fn new_record(
             restage: false,
             withdrawn: false,
             cancelled_for: None,
+            is_outdated: false,
+            restages: 0,
         },
         comments: policy.comments && directives.options.notify == Notify::Comment,
         scratch: directives

@@ -210,6 +210,7 @@ impl Reconciler<'_> {
             output.state = OutputState::Waiting;
             output.committed = None;
             output.problem = None;
+            output.evicted = output.evicted.map(|_| false);
         }
     }
 
@@ -252,9 +253,11 @@ impl Reconciler<'_> {
     pub(in crate::core) fn reset_inputs(&mut self) {
         (self.record.view.exists, self.record.space.reserved, self.record.space.yielded) = (false, false, false);
         self.record.forget_restores();
+        self.record.inputs.retain(|input| !input.is_added);
         self.record.options.workspaces.iter_mut().for_each(|workspace| workspace.path = None);
+        self.record.inputs.retain(|input| !input.is_workspace);
         for input in &mut self.record.inputs {
-            input.probed = None;
+            (input.probed, input.link, input.is_earlier) = (None, None, false);
             input.unpin_generation();
             (input.dataset, input.snapshot) = (None, None);
             input.inode = None;

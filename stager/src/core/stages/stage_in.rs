@@ -2,10 +2,8 @@
 
 use forebay_control::stager::Problem;
 use forebay_directive::OnError;
-use forebay_types::FsId;
 
 use crate::core::effect::Slot;
-use crate::core::ids::dataset_id;
 use crate::core::reconciler::Reconciler;
 use crate::core::record::{InputRecord, Stage};
 use crate::core::stages::plan::user_problem;
@@ -65,7 +63,9 @@ impl Reconciler<'_> {
             Slot::CloneInput(index) => Some(index),
             _ => None,
         };
-        if self.record.stage_in.on_error != OnError::Start {
+        // The files of a workspace are recalled as they are read.
+        let is_workspace = index.and_then(|it| self.record.inputs.get(it as usize)).is_some_and(|it| it.is_workspace);
+        if self.record.stage_in.on_error != OnError::Start && !self.record.awaits(slot) && !is_workspace {
             let is_damaged = problem.code == super::checkpoints::DAMAGED_OBJECT && self.record.before_ready();
             if let Some(input) =
                 index.and_then(|index| self.record.inputs.get_mut(index as usize)).filter(|_| is_damaged)
@@ -101,33 +101,21 @@ impl Reconciler<'_> {
                 self.want(Slot::Workspace(index as u32));
             }
         }
-        for index in 0..self.record.inputs.len() {
-            let input = &self.record.inputs[index];
-            if input.probed.is_none() && input.skipped.is_none() {
-                self.want_probe(index);
-            }
-        }
+        let found = (0..self.record.inputs.len()).filter(|index| self.find_input(*index)).count();
         for index in 0..self.record.outputs.len() {
             if self.record.outputs[index].probed.is_none() {
                 self.want(Slot::ProbeOut(index as u32));
             }
         }
-        let inputs_known = self.record.inputs.iter().all(|i| i.probed.is_some() || i.skipped.is_some());
         let waits_for_id = self.live.waits_for_id.contains(&self.record.key);
         let workspaces_known = self.record.options.workspaces.iter().all(|workspace| workspace.path.is_some());
-        if inputs_known
+        if found == self.record.inputs.len()
             && workspaces_known
             && !waits_for_id
             && self.record.outputs.iter().all(|output| output.probed.is_some())
         {
             let uid = self.record.seen.uid;
-            for input in &mut self.record.inputs {
-                input.pin_generation();
-                input.snapshot = input.probed_snapshot().map(|snapshot| FsId(FsId::FIRST_SNAPSHOT.0 | snapshot.id));
-                let staged = input.probed.as_ref().filter(|probed| probed.snapshot.is_none());
-                let pin = staged.map(|probed| probed.pin.clone());
-                input.dataset = pin.map(|pin| dataset_id(uid, &input.uri, &input.include, &input.exclude, &pin));
-            }
+            self.record.inputs.iter_mut().for_each(|input| input.resolve(uid));
             self.record.view.begun = true;
             self.enter(Stage::Admitted);
         }

@@ -8,11 +8,13 @@ mod configless;
 mod deliveries;
 mod engines;
 mod job;
+mod links;
 mod soak;
 mod space;
 mod standby;
 mod trainers;
 mod training;
+mod users;
 mod workspaces;
 
 use std::time::Duration;
@@ -41,6 +43,7 @@ is_in() { says "\"phase\": ?\"($2)\"" forebay --json job status $1 || { sleep 1;
 reaches() { within 200 is_in $1 $2; }
 shows() { within 200 says "$2" comment $1; }
 appears() { within 200 test -e $1; }
+version_of() { forebay --json job status $1 | grep -oP '"version": ?"\K\w+' | head -1; }
 # same TEXT EXPECTED
 same() { [ "$1" = "$2" ] || fail "'$1' is not '$2'"; }
 "#;

@@ -1,8 +1,13 @@
 //! Usage by age, and purging. Without the cluster key, the stager answers for the caller's own files.
 
+use std::collections::HashMap;
+use std::time::Duration;
+
 use anyhow::Context;
 use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use forebay_client::{ClientError, Filesystem};
+use forebay_control::dataset::DatasetRequest;
 use forebay_control::stager::{StagerReply, StagerRequest};
 use forebay_directive::print_duration;
 use forebay_purge::store::{self, Store};
@@ -40,7 +45,7 @@ impl Operation for Usage {
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let (path, uid) = (normalize(connection, &self.path)?, self.user.as_deref().map(values::uid).transpose()?);
         let mut usage = match ask(connection, &self.fs, PurgeRequest::Usage(path.clone()))? {
-            Some(_) if uid.is_some_and(|uid| !is_callers(uid)) => return Err(not_yours()),
+            Some(_) if uid.is_some_and(|uid| !is_callers(connection, uid)) => return Err(not_yours()),
             Some(PurgeReply::Usage(own)) => own,
             _ => {
                 let walk = async |fs: &Filesystem| {
@@ -51,8 +56,34 @@ impl Operation for Usage {
             }
         };
         usage.rows.retain(|row| uid.is_none_or(|uid| uid == row.uid));
+        if usage.rows.iter().any(|row| row.name.is_some()) {
+            let names = staged_names(connection, &self.fs)?;
+            for name in usage.rows.iter_mut().filter_map(|row| row.name.as_mut()) {
+                *name = names.get(name).unwrap_or(name).clone();
+            }
+        }
         Ok(usage)
     }
+}
+
+/// The fuller names of the jobs and datasets that the stager shows to the caller. Without a stager there are none.
+fn staged_names(connection: &Connection, fs: &str) -> anyhow::Result<HashMap<String, String>> {
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    let (stager, mut names) = (connection.stager()?, HashMap::new());
+    if connection.site()?.is_none_or(|site| site.storage.filesystem != fs) {
+        return Ok(names);
+    }
+    let Ok(StagerReply::Jobs(jobs)) = stager.call_within(StagerRequest::Status { job: None }, TIMEOUT) else {
+        return Ok(names);
+    };
+    names.extend(jobs.iter().map(|it| (format!("job {}", it.job), format!("job {} ({})", it.job, it.name))));
+    if let Ok(StagerReply::Dataset(reply)) =
+        stager.call_within(StagerRequest::Dataset(DatasetRequest::List { target: None }), TIMEOUT)
+    {
+        let known = reply.datasets.iter().filter(|it| !it.uri.is_empty());
+        names.extend(known.map(|it| (format!("dataset {}", it.id), format!("dataset {}", it.uri))));
+    }
+    Ok(names)
 }
 
 /// Purge the files that have not been used for some time. It replaces the previous policy entirely.
@@ -210,6 +241,7 @@ pub struct Files {
     /// The filesystem.
     pub fs: String,
     /// Only the files at or below these paths.
+    #[arg(value_parser = OsStringValueParser::new().map(|path| path.to_string_lossy().into_owned()))]
     pub paths: Vec<String>,
     /// Only this user's files.
     #[arg(long)]
@@ -278,6 +310,9 @@ impl Operation for List {
 pub struct Restore {
     #[command(flatten)]
     files: Files,
+    /// Restore them below this directory instead, with their paths. Needs the cluster key.
+    #[arg(long, value_name = "DIR")]
+    to: Option<String>,
 }
 
 impl Operation for Restore {
@@ -288,11 +323,15 @@ impl Operation for Restore {
         if paths.is_empty() {
             return Err(invalid("name the files or directories to restore, or / for all".to_owned()));
         }
+        let below = self.to.as_deref().map(|dir| normalize(connection, dir)).transpose()?.unwrap_or_default();
+        if self.to.is_some() {
+            connection.cluster_key().context("--to needs the cluster key")?;
+        }
         let done = match self.files.select(connection, PurgeRequest::Restore)? {
             (_, Some(PurgeReply::Restored(own))) => own,
             (which, _) => {
                 connection
-                    .with_filesystem(name, async |fs| Ok(requests::restore(fs, &Cred::ROOT, &which).await?))
+                    .with_filesystem(name, async |fs| Ok(requests::restore(fs, &Cred::ROOT, &which, &below).await?))
                     .await?
             }
         };
@@ -321,8 +360,8 @@ fn ask(connection: &Connection, fs: &str, request: PurgeRequest) -> anyhow::Resu
     }
 }
 
-fn is_callers(uid: u32) -> bool {
-    [0, uid].contains(&nix::unistd::geteuid().as_raw())
+fn is_callers(connection: &Connection, uid: u32) -> bool {
+    connection.stager().is_ok_and(|stager| [0, uid].contains(&stager.uid()))
 }
 
 fn not_yours() -> anyhow::Error {
@@ -330,7 +369,7 @@ fn not_yours() -> anyhow::Error {
 }
 
 /// Returns a path from the filesystem's root, as `/a/b`. It may be given below the site's mount point.
-fn normalize(connection: &Connection, given: &str) -> anyhow::Result<String> {
+pub(crate) fn normalize(connection: &Connection, given: &str) -> anyhow::Result<String> {
     let mount = connection.site()?.map(|site| site.node.mount.clone());
     let below = mount.and_then(|mount| std::path::Path::new(given).strip_prefix(mount).ok()?.to_str());
     let names: Vec<&str> = below.unwrap_or(given).split('/').filter(|name| !name.is_empty() && *name != ".").collect();

@@ -3,6 +3,8 @@
 use anyhow::Context;
 use clap::{Args, ValueEnum};
 use forebay_client::{ClientError, Cluster, Filesystem};
+use forebay_control::stager::{StagerReply, StagerRequest};
+use forebay_control::user::{Transfer, Transferred};
 use forebay_tier::exports::MANIFEST;
 use forebay_types::{ByteRange, Cred, FileKind, InodeId, LifetimeClass, TaskId};
 use forebay_wire::map::{ClusterMap, TierEntry};
@@ -11,7 +13,8 @@ use forebay_wire::tier::{Conflict, Delivery, LeftOut, TaskSpec, TierError, TierR
 
 use super::choose_tier;
 use crate::events::Category;
-use crate::operations::{Connection, Operation, UsageError, task};
+use crate::operations::filesystem::purge::normalize;
+use crate::operations::{Connection, Operation, UsageError, invalid, job, task};
 use crate::replies::tiers::{Collected, Moved};
 
 /// Create a file for each object below a URL of an attached tier. Data is recalled when it is first read.
@@ -173,7 +176,7 @@ impl Patterns {
     }
 }
 
-/// Make data hot, from the cold tier or from warm drives.
+/// Make data hot, from the cold tier or from warm drives. Users recall their own files.
 #[derive(Args)]
 pub struct Recall {
     /// The filesystem.
@@ -185,12 +188,34 @@ pub struct Recall {
     pub range: Option<ByteRange>,
 }
 
+impl Recall {
+    /// Has the stager recall or evict the caller's own files.
+    fn as_user(&self, connection: &Connection, evicts: bool) -> anyhow::Result<Moved> {
+        let path = normalize(connection, &format!("/{}", self.path.trim_start_matches('/')))?;
+        match connection.ask_stager(StagerRequest::Transfer(Transfer { path, range: self.range, evicts }))? {
+            StagerReply::Transferred(Transferred { files, bytes, moved_bytes, others_files }) => {
+                Ok(Moved { files, bytes, moved_bytes, left_out: None, others_files: Some(others_files) })
+            }
+            other => Err(job::refusal(other, "files").into()),
+        }
+    }
+}
+
 impl Operation for Recall {
     type Reply = Moved;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        if connection.is_users_of(&self.fs)? {
+            return self.as_user(connection, false);
+        }
         let recall = async |fs: &Filesystem| {
             let spec = TaskSpec::Recall { fs: fs.id(), root: find(fs, &self.path).await?, range: self.range };
+            let map = fs.cluster().current_map().await?;
+            if map.has_warm_drives() && map.groups.iter().any(|it| it.writable && it.geometry != map.geometry) {
+                connection
+                    .frontend
+                    .notice("hosts are down, so warm data that is shared stays warm: recall it again later");
+            }
             follow(connection, fs, spec).await
         };
         connection.with_filesystem(&self.fs, recall).await
@@ -201,7 +226,7 @@ impl Operation for Recall {
     }
 }
 
-/// Make sure data is in a cold tier, then free its hot copy.
+/// Make sure data is in a cold tier, then free its hot copy. Users evict their own files.
 #[derive(Args)]
 pub struct Evict {
     #[command(flatten)]
@@ -215,6 +240,12 @@ impl Operation for Evict {
     type Reply = Moved;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
+        if connection.is_users_of(&self.target.fs)? {
+            return match self.tier {
+                Some(_) => Err(invalid("the site chooses the tier for users: leave out --tier".into())),
+                None => self.target.as_user(connection, true),
+            };
+        }
         let evict = async |fs: &Filesystem| {
             let root = find(fs, &self.target.path).await?;
             let tier = choose_tier(&*fs.cluster().current_map().await?, fs, self.tier.as_deref())?;
@@ -316,7 +347,13 @@ async fn follow(connection: &Connection, fs: &Filesystem, spec: TaskSpec) -> any
     let done =
         if is_export { connection.sessions.export(fs.cluster(), id, following).await? } else { following.await? };
     let left_out = if reports { Some(left_out(fs.cluster(), id).await?) } else { None };
-    Ok(Moved { files: done.done_files, bytes: done.done_bytes, moved_bytes: done.moved_bytes, left_out })
+    Ok(Moved {
+        files: done.done_files,
+        bytes: done.done_bytes,
+        moved_bytes: done.moved_bytes,
+        left_out,
+        others_files: None,
+    })
 }
 
 /// Returns what a finished task has left out.
