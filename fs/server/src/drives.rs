@@ -54,7 +54,7 @@ enum State {
 /// One of the cluster's drives on this host.
 struct Slot {
     state: State,
-    gate: Gate,
+    gate: Arc<Gate>,
     latest: LastStats,
     header: Arc<header::HeaderCheck>,
 }
@@ -103,6 +103,8 @@ pub(crate) struct Drives {
     pub damage: Damage,
     /// Set when a drive turns out on opening to have lost durable data.
     has_lost: AtomicBool,
+    /// Set when a broken drive has been opened after all.
+    has_returned: AtomicBool,
     pub unchecked: unchecked::Unchecked,
     /// `None` if the kernel refuses io_uring.
     rings: Option<ReadRings>,
@@ -117,8 +119,10 @@ impl Drives {
     /// `store` is the host's store. The drives use one key prefix of it.
     pub fn new(receipt_key: ReceiptKey, map: SharedMap, store: Arc<dyn Kv>, cache_bytes: u64) -> Self {
         let index = Arc::new(Prefixed::new(store, Key::from(INDEX_PREFIX)));
-        let (slots, damage, has_lost, unchecked, inline_reads) = Default::default();
-        let rings = ReadRings::start().inspect_err(|error| tracing::debug!(%error, "the drives' threads do all reads"));
+        let (slots, damage, has_lost, has_returned, unchecked, inline_reads) = Default::default();
+        let rings = ReadRings::start().inspect_err(|error| {
+            tracing::info!(%error, "the drives use threads, which are slower than io_uring: see kernel.io_uring_disabled");
+        });
         let (rings, readers, cache) = (rings.ok(), Readers::default(), ChunkCache::new(cache_bytes));
         Self {
             slots,
@@ -127,6 +131,7 @@ impl Drives {
             index,
             damage,
             has_lost,
+            has_returned,
             unchecked,
             rings,
             inline_reads,
@@ -144,6 +149,16 @@ impl Drives {
     /// Whether a drive opened since the last call had lost durable data. Which chunks it lost is unknown.
     pub fn take_lost(&self) -> bool {
         self.has_lost.swap(false, Ordering::SeqCst)
+    }
+
+    /// Whether a broken drive has been opened since the last call.
+    pub fn take_returned(&self) -> bool {
+        self.has_returned.swap(false, Ordering::SeqCst)
+    }
+
+    /// Whether the drive is registered here, but could not be opened.
+    pub fn is_broken(&self, drive: DriveId) -> bool {
+        self.slot(drive).is_some_and(|slot| matches!(slot.state, State::Broken { .. }))
     }
 
     fn all(&self) -> BTreeMap<DriveId, Arc<Slot>> {
@@ -199,9 +214,10 @@ impl Drives {
     /// Opens one of the cluster's drives, first assigning it to the cluster if it belongs to none.
     ///
     /// A drive that cannot be opened or has the wrong identity is recorded as broken, so that the host keeps working
-    /// and reports it to the cluster. Only a drive in use by another process is an error.
+    /// and reports it to the cluster. Call this again for a broken drive, whose device may have appeared since. Only a drive
+    /// that another process uses at the first attempt is an error.
     pub fn open(&self, entry: &DriveEntry, path: &Path, cluster: Uuid) -> Result<(), OpenError> {
-        let id = entry.id;
+        let (id, broken) = (entry.id, self.slot(entry.id));
         if drive::inspect(path).is_ok_and(|found| found.cluster == cluster) {
             self.unchecked.add(id);
         }
@@ -215,17 +231,27 @@ impl Drives {
                 self.has_lost.fetch_or(has_lost, Ordering::SeqCst);
                 State::Working(working)
             }
-            Err(UnusableDrive::Open(error @ OpenError::InUse { .. })) => return Err(error),
+            Err(UnusableDrive::Open(error @ OpenError::InUse { .. })) if broken.is_none() => return Err(error),
             Err(error) => {
-                tracing::error!(drive = %id, %error, "drive cannot be used; its chunks are served from parity");
+                if broken.is_none() {
+                    tracing::error!(drive = %id, %error, "drive cannot be used; its chunks are served from parity");
+                }
                 self.unchecked.remove(id);
                 State::Broken { capacity_bytes: entry.capacity_bytes, reason: error.to_string() }
             }
         };
-        let header = Arc::new(header::HeaderCheck::of(&state));
-        let slot = Arc::new(Slot { state, gate: Gate::default(), latest: LastStats::default(), header });
-        self.slots.write().unwrap_or_else(PoisonError::into_inner).insert(id, slot);
+        let has_returned = broken.is_some() && matches!(state, State::Working(_));
+        self.register(id, state);
+        self.has_returned.fetch_or(has_returned, Ordering::SeqCst);
         Ok(())
+    }
+
+    fn register(&self, drive: DriveId, state: State) {
+        let header = Arc::new(header::HeaderCheck::of(&state));
+        // A request may have entered the gate while the drive was broken.
+        let gate = self.slot(drive).map(|old| old.gate.clone()).unwrap_or_default();
+        let slot = Arc::new(Slot { state, gate, latest: LastStats::default(), header });
+        self.slots.write().unwrap_or_else(PoisonError::into_inner).insert(drive, slot);
     }
 
     /// Records a drive as broken because the map lists it but this host does not have it.
@@ -236,10 +262,7 @@ impl Drives {
             "no --drive option of this forebayd matches drive {uuid}; if the drive is intact, as after the host's directory \
              was lost or restored, name it with one and restart forebayd"
         );
-        let state = State::Broken { capacity_bytes: entry.capacity_bytes, reason };
-        let header = Arc::new(header::HeaderCheck::of(&state));
-        let slot = Arc::new(Slot { state, gate: Gate::default(), latest: LastStats::default(), header });
-        self.slots.write().unwrap_or_else(PoisonError::into_inner).insert(id, slot);
+        self.register(id, State::Broken { capacity_bytes: entry.capacity_bytes, reason });
     }
 
     /// Whether the drive is registered here, either working or broken.
@@ -452,7 +475,7 @@ fn chunk_error(drive: DriveId, error: DriveError) -> ChunkError {
         DriveError::Corrupt { stripe, index, block } => ChunkError::Corrupt { drive, stripe, index, block },
         DriveError::NoSpace { .. } => ChunkError::NoSpace { drive },
         DriveError::StaleEpoch { .. } | DriveError::Invalid { .. } => ChunkError::Invalid { reason: error.to_string() },
-        DriveError::Failed { .. } | DriveError::Closed { .. } => {
+        DriveError::Failed { .. } | DriveError::Stalled { .. } | DriveError::Closed { .. } => {
             ChunkError::Failed { drive, reason: error.to_string() }
         }
     }

@@ -51,6 +51,8 @@ use crate::scrub::{Scrubber, Scrubs};
 
 /// Interval between checks of the map for added and removed drives.
 const DRIVES_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between attempts to open a broken drive, whose device may only have been late at boot.
+const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
 /// Grace period for in-flight requests when the host stops.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
@@ -184,16 +186,26 @@ pub struct Host {
 impl Host {
     /// Starts a host that uses only TCP.
     pub async fn start(config: HostConfig) -> Result<Self, HostError> {
-        Self::start_with_rdma(config, RdmaMode::Off).await
+        Self::start_with_rdma(config, RdmaMode::Off, &[]).await
     }
 
     /// Starts a host: opens its store and drives and, if it is in a cluster, serves what the map assigns to it.
-    pub async fn start_with_rdma(config: HostConfig, rdma_mode: RdmaMode) -> Result<Self, HostError> {
+    /// It offers RDMA on `interfaces`, or on its fastest ones if that is empty.
+    pub async fn start_with_rdma(
+        config: HostConfig,
+        rdma_mode: RdmaMode,
+        interfaces: &[String],
+    ) -> Result<Self, HostError> {
         let kv = store::open(&config.dir)?;
-        Self::start_on(kv.clone(), config, rdma_mode).await.map_err(|error| store::blame(&*kv, error))
+        Self::start_on(kv.clone(), config, rdma_mode, interfaces).await.map_err(|error| store::blame(&*kv, error))
     }
 
-    async fn start_on(kv: Arc<dyn Store>, config: HostConfig, rdma_mode: RdmaMode) -> Result<Self, HostError> {
+    async fn start_on(
+        kv: Arc<dyn Store>,
+        config: HostConfig,
+        rdma_mode: RdmaMode,
+        interfaces: &[String],
+    ) -> Result<Self, HostError> {
         let io = |what: String| move |source| HostError::Io { what, source };
         let recovery = config.dir.join(found::RECOVERY_FILE);
         if recovery.exists() {
@@ -201,7 +213,7 @@ impl Host {
             std::fs::remove_file(&recovery).map_err(io(format!("cannot remove {}", recovery.display())))?;
         }
         let known_drives = found::drives(&*kv, &config.drives)?;
-        let rdma = Arc::new(RdmaPort::open(rdma_mode, config.listen.ip()).await?);
+        let rdma = Arc::new(RdmaPort::open(rdma_mode, config.listen.ip(), interfaces).await?);
         match rdma.listening() {
             Ok(addresses) => tracing::info!(?addresses, "serving chunks over RDMA and TCP"),
             Err(reason) => tracing::info!(reason, "serving chunks over TCP, without RDMA"),
@@ -297,7 +309,7 @@ impl Inner {
             let degraded =
                 (forebay_cluster::NEW_DEGRADED_STRIPES, member.metadata.degraded_commits.may_be_unreported().into());
             let keyless = (forebay_cluster::KEYLESS_UPLOADS, member.scrubs.keyless_uploads());
-            let suspended = (forebay_cluster::SUSPENDED_S3_KEYS, member.group.suspended_s3_keys().await);
+            let of_leader = member.group.counts().await;
             let counts = member.metadata.lease_counts().into_iter().chain([
                 inline_reads,
                 lost,
@@ -305,10 +317,9 @@ impl Inner {
                 unreached,
                 degraded,
                 keyless,
-                suspended,
             ]);
             let scrub = member.scrubs.counts(&drives, member.map.get().settings.scrub_bytes_per_sec);
-            let counts = counts.chain(member.rewrites.counts()).chain(scrub);
+            let counts = counts.chain(member.rewrites.counts()).chain(scrub).chain(of_leader);
             let (left_bytes, bytes_per_sec) = member.mover.compaction_progress();
             let counts = counts.chain([
                 (forebay_wire::stats::REWRITE_EVICTED_BYTES, left_bytes),
@@ -526,12 +537,14 @@ impl Inner {
     }
 }
 
-/// Opens the drives that the map assigns to this host and that are not open yet.
+/// Opens the drives that the map assigns to this host and that are not open yet, also the broken ones.
 fn open_drives(drives: &Drives, known: &[KnownDrive], map: &ClusterMap, me: HostId) -> Result<(), OpenError> {
-    for entry in map.drives.iter().filter(|drive| drive.host == me && !drives.knows(drive.id)) {
+    for entry in map.drives.iter().filter(|drive| drive.host == me) {
+        let is_new = !drives.knows(entry.id);
         match known.iter().find(|known| known.uuid == entry.uuid) {
-            Some(known) => drives.open(entry, &known.path, map.cluster)?,
-            None => drives.miss(entry),
+            Some(known) if is_new || drives.is_broken(entry.id) => drives.open(entry, &known.path, map.cluster)?,
+            None if is_new => drives.miss(entry),
+            _ => {}
         }
     }
     Ok(())
@@ -541,11 +554,12 @@ fn open_drives(drives: &Drives, known: &[KnownDrive], map: &ClusterMap, me: Host
 async fn follow_drives(member: Arc<Member>, known: watch::Receiver<Vec<KnownDrive>>) {
     let mut timer = tokio::time::interval(DRIVES_INTERVAL);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut done = Epoch::default();
+    let (mut done, mut tried_at) = (Epoch::default(), tokio::time::Instant::now());
     loop {
         timer.tick().await;
         let map = member.map.get();
-        if map.epoch == done {
+        let has_broken = || map.drives.iter().any(|drive| drive.host == member.id && member.drives.is_broken(drive.id));
+        if map.epoch == done && (tried_at.elapsed() < REOPEN_INTERVAL || !has_broken()) {
             continue;
         }
         let mine = map.drives.iter().filter(|drive| drive.host == member.id).map(|drive| drive.id).collect();
@@ -554,6 +568,7 @@ async fn follow_drives(member: Arc<Member>, known: watch::Receiver<Vec<KnownDriv
         // Opening a drive scans it, which blocks.
         let opened =
             tokio::task::spawn_blocking(move || open_drives(&opening.drives, &known, &map_now, opening.id)).await;
+        tried_at = tokio::time::Instant::now();
         match opened {
             Ok(Ok(())) => done = map.epoch,
             Ok(Err(error)) => tracing::error!(%error, "cannot open drive, will retry"),

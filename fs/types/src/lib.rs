@@ -7,9 +7,10 @@
 mod acl;
 mod attr;
 mod backoff;
+pub mod certificate;
 mod compression;
 mod cred;
-mod device;
+pub mod device;
 mod errno;
 mod extent;
 pub mod frozen;

@@ -163,11 +163,15 @@ fn drive(drive: &Drive, found: &mut Findings) {
     };
     match drive.state {
         // The alert about a host covers its drives.
-        DriveCondition::Down => return,
+        DriveCondition::Down | DriveCondition::Unknown => return,
         DriveCondition::Up => {}
         DriveCondition::Failed => {
             let what = format!("has failed: {}", drive.failure.as_deref().unwrap_or("its host cannot use it"));
-            return warn("drive-failed", &what, "replace it: see 'forebay cluster drive --help'");
+            return warn(
+                "drive-failed",
+                &what,
+                "if it stays so for minutes, replace it: see 'forebay cluster drive --help'",
+            );
         }
         DriveCondition::Slow => warn("drive-slow", "is much slower than the others", "check its SMART data"),
         DriveCondition::Damaging => warn("drive-damaging", "keeps corrupting chunks", "drain and replace it"),
@@ -301,8 +305,7 @@ fn warm_drives(status: &Status, found: &mut Findings) {
 }
 
 fn warm_drain(status: &Status, found: &mut Findings) {
-    let mut warm = status.drives.iter().filter(|drive| drive.class == DriveClass::Warm).peekable();
-    let is_given_up = warm.peek().is_some() && warm.all(|drive| drive.draining);
+    let is_given_up = status.drives.iter().any(|drive| drive.class == DriveClass::Warm && drive.draining);
     let Some((rewrite, hot)) = status.background.rewrite.as_ref().zip(status.capacity.as_ref()) else { return };
     if is_given_up && rewrite.placement_bytes > hot.free_bytes {
         let [left, free] = [rewrite.placement_bytes, hot.free_bytes].map(short_size);
@@ -331,6 +334,9 @@ fn capacity(space: &Capacity, drives: &[Drive], found: &mut Findings) {
     let mut cause = format!("the hot tier is {percent:.0} % full, with {} free", short_size(space.free_bytes));
     if space.reserved_bytes > 0 {
         cause += &format!("; fallocate has reserved {}", short_size(space.reserved_bytes));
+    }
+    if space.silent_granted_bytes > 0 {
+        cause += &format!("; silent nodes hold {}", short_size(space.silent_granted_bytes));
     }
     if let Some((window_s, full_in_s)) = forecast {
         let (window, left) = (short_duration(window_s), short_duration(full_in_s));

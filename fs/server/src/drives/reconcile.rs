@@ -48,6 +48,9 @@ impl Member {
         loop {
             timer.tick().await;
             let known = self.map.get();
+            if self.drives.take_returned() {
+                asked = None;
+            }
             let ask = asked.is_none_or(|at| at.elapsed() >= RECHECK_INTERVAL);
             let has_changed = done.as_ref().is_some_and(|done| !same_slots(done, &known));
             if !ask && !has_changed && follow_up.is_none_or(|at| Instant::now() < at) {

@@ -12,9 +12,6 @@ use forebay_wire::chunk::DriveStats;
 use forebay_wire::frame::Service;
 use forebay_wire::stats::{self, HostStats, Operation};
 
-/// Page size for `/proc/self/statm`. Correct on x86-64 and most other Linux platforms.
-const PAGE_BYTES: u64 = 4096;
-
 /// The host's lock-free counters.
 pub(crate) struct Counters {
     started: Instant,
@@ -141,12 +138,13 @@ pub(crate) fn by_transport(served: ServedChunks) -> impl Iterator<Item = (String
 
 /// Returns the resident memory of this process, or 0 if the operating system does not report it.
 fn memory_bytes() -> u64 {
-    let pages = std::fs::read_to_string("/proc/self/statm").ok().and_then(|text| resident_pages(&text));
-    pages.map_or(0, |pages| pages.saturating_mul(PAGE_BYTES))
+    std::fs::read_to_string("/proc/self/status").ok().and_then(|text| resident_bytes(&text)).unwrap_or(0)
 }
 
-fn resident_pages(statm: &str) -> Option<u64> {
-    statm.split(' ').nth(1)?.parse().ok()
+/// Unlike `statm`, `status` counts in KiB at every page size.
+fn resident_bytes(status: &str) -> Option<u64> {
+    let kib: u64 = status.split_once("\nVmRSS:")?.1.split_whitespace().next()?.parse().ok()?;
+    kib.checked_mul(1024)
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ fn counter_names_are_unique() {
 }
 
 #[test]
-fn resident_pages_are_the_second_number() {
-    assert_eq!(resident_pages("100 42 7 1 0 9 0\n"), Some(42));
-    assert_eq!(resident_pages(""), None);
+fn resident_memory_does_not_depend_on_the_page_size() {
+    assert_eq!(resident_bytes("Name:\tforebayd\nVmHWM:\t 192 kB\nVmRSS:\t  128 kB\n"), Some(128 << 10));
+    assert_eq!(resident_bytes(""), None);
 }

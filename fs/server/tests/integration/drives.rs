@@ -106,6 +106,26 @@ async fn swapped_drives_are_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drive_that_appears_after_its_host_has_started_is_used() {
+    let mut world = Testbed::start(Plan::SIX).await;
+    let fs = world.mount("one").await;
+    write_files(&fs, FILES).await;
+    fs.unmount().await.unwrap();
+    world.kill(0);
+    let (path, aside) = (world.drive(0), world.drive(0).with_file_name("aside"));
+    std::fs::rename(&path, &aside).unwrap();
+    world.restart(0).await;
+    let has_failed = |status: &ClusterStatus| status.map.drives.iter().any(|drive| drive.state == DriveState::Failed);
+    world.wait_status("the drive has failed", SOON, has_failed).await;
+    std::fs::rename(&aside, &path).unwrap();
+    world.wait_status("the drive is back", SOON, |status| !has_failed(status)).await;
+    world.wait_redundant(SOON).await;
+    world.kill(1);
+    world.kill(2);
+    world.check_files(FILES).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drive_of_another_host_is_not_used() {
     let mut world = Testbed::start(Plan::SIX).await;
     let fs = world.mount("one").await;

@@ -85,6 +85,32 @@ async fn drive_works_on_a_raw_block_device() {
     assert_eq!(report, RecoveryReport { chunks, ..RecoveryReport::default() });
 }
 
+#[test]
+fn a_new_encrypted_volume_is_used_unless_it_has_a_header() {
+    let Some(device) = LoopDevice::new() else { return };
+    let mut state = 1_u64;
+    let next = || {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 56) as u8
+    };
+    let noise: Vec<u8> = std::iter::repeat_with(next).take(SIZE_BYTES as usize).collect();
+    let raw = File::options().write(true).open(&device.path).unwrap();
+    raw.write_all_at(&noise, 0).unwrap();
+    let whole = NewDrive { size_bytes: 0, ..new_drive() };
+    let padded = |magic: &[u8]| [magic, &[0; 40]].concat();
+    // LUKS, ext4, a partition table, and a member of an array with metadata 1.0.
+    let array = (SIZE_BYTES - 8192, padded(b"\xfc\x4e\x2b\xa9"));
+    for (at, header) in [(0, padded(b"LUKS\xba\xbe")), (1080, padded(b"\x53\xef")), (510, vec![0x55, 0xaa]), array] {
+        raw.write_all_at(&header, at).unwrap();
+        let refusal = create(&device.path, &whole).unwrap_err().to_string();
+        assert!(refusal.contains("is not empty") && refusal.contains("first MiB"), "{at}: {refusal}");
+        raw.write_all_at(&noise[at as usize..][..header.len()], at).unwrap();
+    }
+    raw.sync_all().unwrap();
+    create(&device.path, &whole).unwrap();
+    assert_eq!(device.open(IoEngine::Auto).unwrap().1, RecoveryReport::default());
+}
+
 /// `mkfs` and `mount` claim a device with `O_EXCL`. udev holds a shared lock on it while it probes.
 #[tokio::test]
 async fn open_drive_is_claimed_and_udev_does_not_keep_it_from_opening() {

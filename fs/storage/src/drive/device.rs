@@ -18,7 +18,7 @@ pub enum IoEngine {
     Auto,
     /// Use io_uring, and fail to open the drive if it is unavailable.
     Uring,
-    /// Use blocking calls on a few threads.
+    /// Use blocking calls on threads.
     Threads,
 }
 

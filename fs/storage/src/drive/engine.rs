@@ -52,7 +52,7 @@ pub(super) enum Request {
     Put(Vec<(ChunkPut, Reply<Result<(), DriveError>>)>),
     Get(ChunkKey, BlockSelection, Reply<Result<ChunkRead, DriveError>>),
     Delete(Vec<ChunkKey>, Reply<Result<(), DriveError>>),
-    List(Option<ChunkKey>, usize, bool, Reply<(Vec<ChunkKey>, bool)>),
+    List(Option<ChunkKey>, usize, bool, Reply<Result<(Vec<ChunkKey>, bool), DriveError>>),
     Info(ChunkKey, Reply<Option<ChunkInfo>>),
     Locate(ChunkKey, Reply<Option<ChunkPlace>>),
     Stats(Reply<DriveFigures>),
@@ -64,8 +64,8 @@ pub(super) enum Request {
 enum PendingRequest {
     Change(ChunkKey, Reply<Result<(), DriveError>>),
     Get(ChunkKey, BlockSelection, Reply<Result<ChunkRead, DriveError>>),
-    /// The write of the clean-shutdown record.
-    Close,
+    /// The write of the clean-shutdown record, or a request that has been failed in a stall.
+    WithoutCaller,
 }
 
 /// A chunk read in flight.
@@ -117,6 +117,8 @@ pub(super) struct Engine {
     state: State,
     closers: Vec<Reply<()>>,
     failure: String,
+    /// Set from when an operation is overdue until the device has caught up. Requests fail meanwhile.
+    is_stalled: bool,
     times: DeviceTimes,
     /// Writes index rows to the host's store, if the drive was opened with one.
     rows: Option<RowWriter>,
@@ -147,6 +149,7 @@ impl Engine {
             state: State::Open,
             closers: Vec::new(),
             failure: String::new(),
+            is_stalled: false,
             times: DeviceTimes::default(),
             rows,
             discarder: None,
@@ -159,7 +162,7 @@ impl Engine {
         self.shared.clone()
     }
 
-    /// Runs until the drive is closed and idle, or the device stops responding.
+    /// Runs until the drive is closed, and is idle or stalled.
     pub(super) fn run(&mut self) {
         let (mut ended, mut overdue_since) = (Vec::new(), None);
         loop {
@@ -169,8 +172,10 @@ impl Engine {
             }
             self.keep_row();
             self.continue_closing();
-            if matches!(self.state, State::Closed) {
-                return;
+            match self.state {
+                State::Closed => return,
+                State::Draining | State::Closing if self.is_stalled => return self.give_up("it is closed in a stall"),
+                _ => {}
             }
             let most = self.pacer.delay(self.device.now()).unwrap_or(Duration::from_secs(1));
             if let Err(error) = self.device.wait(most, &mut ended) {
@@ -187,11 +192,22 @@ impl Engine {
             let oldest = self.io_purposes.first_key_value();
             let is_overdue = oldest.is_some_and(|(_, (since, _))| now.duration_since(*since) > IO_DEADLINE);
             overdue_since = is_overdue.then(|| overdue_since.unwrap_or_else(Instant::now));
-            if overdue_since.is_some_and(|since| since.elapsed() >= LAST_CHANCE) {
-                self.give_up(&format!("the device did not answer within {} seconds", IO_DEADLINE.as_secs()));
-                return;
+            if !self.is_stalled && overdue_since.is_some_and(|since| since.elapsed() >= LAST_CHANCE) {
+                // Linux only now begins to abort the operation and to reset the device, and then repeats the operation.
+                tracing::error!("{}", self.stalled());
+                self.is_stalled = true;
+                self.fail_waiting(&self.stalled());
+            }
+            // A delete that was reported as failed must have taken effect before a listing can show its chunk.
+            if self.is_stalled && !is_overdue && self.waiting.is_empty() {
+                tracing::info!(drive = %self.path.display(), "the device answers again");
+                self.is_stalled = false;
             }
         }
+    }
+
+    fn stalled(&self) -> DriveError {
+        DriveError::Stalled { path: self.path.clone() }
     }
 
     /// Hands the next index row to the writer if that is idle. Only one at a time, because rows are built on this
@@ -224,14 +240,20 @@ impl Engine {
         self.last_op += 1;
         let op = self.last_op;
         match request {
-            Request::List(after, limit, intact, reply) => reply.send(self.shared.core().list(after, limit, intact)),
+            Request::Put(chunks) if self.is_stalled => {
+                chunks.into_iter().for_each(|(_, reply)| reply.send(Err(self.stalled())));
+            }
+            Request::Get(.., reply) if self.is_stalled => reply.send(Err(self.stalled())),
+            Request::Delete(_, reply) if self.is_stalled => reply.send(Err(self.stalled())),
+            Request::List(.., reply) if self.is_stalled => reply.send(Err(self.stalled())),
+            Request::List(after, limit, intact, reply) => reply.send(Ok(self.shared.core().list(after, limit, intact))),
             Request::Info(key, reply) => reply.send(self.shared.core().info(key)),
             Request::Locate(key, reply) => reply.send(self.shared.core().locate(key)),
             Request::Stats(reply) => {
                 let (core, times) = (self.shared.core(), self.shared.with_inline_reads(self.times));
                 reply.send(DriveFigures {
                     core: core.stats(),
-                    failure: self.failure.clone(),
+                    failure: if self.is_stalled { self.stalled().to_string() } else { self.failure.clone() },
                     groups: core.groups(),
                     times,
                 });
@@ -277,7 +299,7 @@ impl Engine {
             State::Draining if idle => {
                 self.state = State::Closing;
                 self.last_op += 1;
-                self.waiting.insert(self.last_op, PendingRequest::Close);
+                self.waiting.insert(self.last_op, PendingRequest::WithoutCaller);
                 self.step(Input::Shutdown(self.last_op));
             }
             State::Closing if idle => {
@@ -472,7 +494,7 @@ impl Engine {
                     reply.send(Err(self.error(key, refusal)));
                 }
             }
-            Some(PendingRequest::Close) | None => {}
+            Some(PendingRequest::WithoutCaller) | None => {}
         }
     }
 
@@ -486,17 +508,21 @@ impl Engine {
         }
     }
 
-    /// Abandons an unresponsive device: fails all pending requests and waits for no I/O.
-    fn give_up(&mut self, why: &str) {
-        tracing::error!(drive = %self.path.display(), failure = why, "abandoning the drive");
-        let failed = || DriveError::Failed { path: self.path.clone(), reason: why.to_owned() };
-        for waiting in std::mem::take(&mut self.waiting).into_values() {
-            match waiting {
-                PendingRequest::Change(_, reply) => reply.send(Err(failed())),
-                PendingRequest::Get(_, _, reply) => reply.send(Err(failed())),
-                PendingRequest::Close => {}
+    /// Replies to all waiting callers. The core goes on with their requests.
+    fn fail_waiting(&mut self, error: &DriveError) {
+        for waiting in self.waiting.values_mut() {
+            match std::mem::replace(waiting, PendingRequest::WithoutCaller) {
+                PendingRequest::Change(_, reply) => reply.send(Err(error.clone())),
+                PendingRequest::Get(_, _, reply) => reply.send(Err(error.clone())),
+                PendingRequest::WithoutCaller => {}
             }
         }
+    }
+
+    /// Abandons the device: fails all pending requests and waits for no I/O.
+    fn give_up(&mut self, why: &str) {
+        tracing::error!(drive = %self.path.display(), failure = why, "abandoning the drive");
+        self.fail_waiting(&DriveError::Failed { path: self.path.clone(), reason: why.to_owned() });
         self.closers.clear();
         // Drop the inbox now, so new requests fail with `Closed` at once, however long releasing the device takes.
         self.inbox = sync_channel(0).1;

@@ -179,7 +179,7 @@ async fn failed_flush_fails_waiting_and_later_puts() {
 }
 
 #[tokio::test]
-async fn hung_device_fails_only_after_the_deadline() {
+async fn a_hung_device_fails_its_requests_from_the_deadline_until_it_answers() {
     let bench = Bench::new();
     bench.drive.put(chunk(1)).await.unwrap();
     bench.shut();
@@ -190,8 +190,8 @@ async fn hung_device_fails_only_after_the_deadline() {
     bench.drive.stats().await.unwrap();
     assert!(!put.is_finished(), "it had time left");
     bench.gate.lock().unwrap().passed = IO_DEADLINE + Duration::from_millis(1);
-    // Wakes the engine, which may abandon the device before it replies.
-    let _ = bench.drive.stats().await;
+    // Wakes the engine.
+    bench.drive.stats().await.unwrap();
     let told = tokio::time::timeout(SOON, put)
         .await
         .expect("a waiting caller gets the error")
@@ -200,7 +200,33 @@ async fn hung_device_fails_only_after_the_deadline() {
         .to_string();
     assert!(told.contains("did not answer within 30 seconds"), "{told}");
     let later = tokio::time::timeout(SOON, bench.drive.put(chunk(3))).await.expect("a later caller gets the error");
-    assert!(matches!(later, Err(DriveError::Closed { .. })), "{later:?}");
+    assert!(matches!(later, Err(DriveError::Stalled { .. })), "{later:?}");
+    assert!(matches!(bench.drive.get(chunk(1).key, 0..1).await, Err(DriveError::Stalled { .. })));
+    assert!(matches!(bench.drive.list(None, 10, true).await, Err(DriveError::Stalled { .. })));
+    assert!(bench.drive.stats().await.unwrap().failure.contains("did not answer"));
+
+    // Linux aborts the command after 30 s, resets the controller after another 30 s, and repeats the command.
+    bench.gate.lock().unwrap().passed = 3 * IO_DEADLINE;
+    bench.open(|| Ok(None)).await;
+    let until = Instant::now() + SOON;
+    while !bench.drive.stats().await.unwrap().failure.is_empty() {
+        assert!(Instant::now() < until, "the drive stays failed");
+    }
+    bench.drive.put(chunk(4)).await.unwrap();
+    assert_eq!(bench.drive.list(None, 10, true).await.unwrap().0, [1, 2, 4].map(|n| chunk(n).key));
+    assert_eq!(bench.drive.get(chunk(1).key, 0..1).await.unwrap().payload, chunk(1).payload);
+}
+
+#[tokio::test]
+async fn a_hung_device_does_not_keep_its_drive_from_closing() {
+    let bench = Bench::new();
+    bench.shut();
+    let drive = bench.drive.clone();
+    let put = tokio::spawn(async move { drive.put(chunk(1)).await });
+    bench.flush_waits().await;
+    bench.gate.lock().unwrap().passed = 2 * IO_DEADLINE;
+    assert!(matches!(bench.drive.shutdown().await, Err(DriveError::Closed { .. })));
+    assert!(matches!(put.await.unwrap(), Err(DriveError::Stalled { .. })));
 }
 
 #[tokio::test]

@@ -32,7 +32,7 @@ pub enum OpenError {
         cluster: Uuid,
     },
     /// A block device holds data that is not a drive.
-    #[error("{} is not empty: choose another device, or wipe it if nothing on it is needed (blkdiscard -z)", path.display())]
+    #[error("{} is not empty: {}", path.display(), forebay_types::device::NOT_BLANK_REMEDY)]
     NotEmpty {
         /// Path of the device.
         path: PathBuf,
@@ -160,6 +160,9 @@ pub enum DriveError {
         /// The operating system's error.
         reason: String,
     },
+    /// An operation of the device is overdue.
+    #[error("drive {} did not answer within {} seconds; it is used again when it does", path.display(), super::IO_DEADLINE.as_secs())]
+    Stalled { path: PathBuf },
     /// The drive has been shut down.
     #[error("drive {} is closed", path.display())]
     Closed {

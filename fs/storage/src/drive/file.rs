@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use forebay_direct::AlignedBuffer;
 use forebay_drive::{Layout, Recovered, SUPERBLOCK_OFFSETS, Superblock, SuperblockError};
 use forebay_types::limits::BLOCK_BYTES;
-use forebay_types::{DriveId, Uuid};
+use forebay_types::{DriveId, Uuid, device};
 
 use super::error::OpenError;
 
@@ -54,7 +54,7 @@ pub fn create(path: &Path, new: &NewDrive) -> Result<Superblock, OpenError> {
             return Err(OpenError::Exists { path: path.to_owned() });
         }
         check_size(&file, path, layout.device_bytes())?;
-        if !is_empty(&file, layout.segment_offset(0)).map_err(failed("read what is on it"))? {
+        if !is_blank(&file, size_of(&file, path)?).map_err(failed("read what is on it"))? {
             return Err(OpenError::NotEmpty { path: path.to_owned() });
         }
     } else {
@@ -159,12 +159,11 @@ pub(super) fn open(path: &Path, cluster: Option<Uuid>) -> Result<(File, Superblo
     Ok((file, superblock))
 }
 
-/// Whether the device starts with `bytes` zeros. Filesystems, partition tables and volume managers all put their
-/// signatures there.
-fn is_empty(file: &File, bytes: u64) -> io::Result<bool> {
-    let mut start = AlignedBuffer::zeroed(bytes as usize);
-    file.read_exact_at(start.as_mut(), 0)?;
-    Ok(start.as_ref().iter().all(|byte| *byte == 0))
+fn is_blank(file: &File, size_bytes: u64) -> io::Result<bool> {
+    device::is_blank(size_bytes, |at, len| {
+        let mut part = AlignedBuffer::zeroed(len);
+        file.read_exact_at(part.as_mut(), at).map(|()| part)
+    })
 }
 
 fn open_error(path: &Path, new: bool, source: io::Error) -> OpenError {

@@ -1,7 +1,7 @@
 //! A drive on a file or a raw block device.
 //!
 //! This module does the I/O for [`forebay_drive::DriveCore`]. One thread per drive owns the core and accesses the
-//! device through io_uring or a few blocking threads. Callers use it through [`Drive`], from any async runtime or none.
+//! device through io_uring or blocking threads. Callers use it through [`Drive`], from any async runtime or none.
 //! It knows nothing of clusters, networks or the meaning of chunks.
 //!
 //! [`create`] formats a drive, [`adopt`] assigns it to a cluster, and [`Drive::open`] scans it and starts its thread. A
@@ -11,7 +11,8 @@
 //! Invariants:
 //!
 //! * At most [`REQUESTS_MAX`] requests are in flight; further callers wait.
-//! * Every request gets a reply. If the device does not respond within [`IO_DEADLINE`], the drive fails its requests.
+//! * Every request gets a reply. If the device does not respond within [`IO_DEADLINE`], the drive fails its requests until
+//!   the device has caught up.
 //! * The file is locked while it is open.
 //! * Data is verified against its CRCs before it is stored and, except by the two kinds of fetch, before it is returned.
 
@@ -62,7 +63,7 @@ use rows::{RowWriter, Rows};
 
 /// Maximum number of requests in flight on one drive. Further callers wait.
 pub const REQUESTS_MAX: usize = 256;
-/// A drive counts as failed if a device operation takes longer than this.
+/// A drive counts as failed while a device operation has taken longer than this.
 pub const IO_DEADLINE: Duration = Duration::from_secs(30);
 /// Maximum number of keys in one delete or one page of a listing.
 pub const KEYS_MAX: usize = 4096;
@@ -285,14 +286,14 @@ impl Drive {
     /// omits chunks that were found corrupt.
     ///
     /// # Errors
-    /// The drive is closed.
+    /// The drive is closed or stalled.
     pub async fn list(
         &self,
         after: Option<ChunkKey>,
         limit: usize,
         intact: bool,
     ) -> Result<(Vec<ChunkKey>, bool), DriveError> {
-        self.ask(|reply| Request::List(after, limit.min(KEYS_MAX), intact, reply)).await
+        self.ask(|reply| Request::List(after, limit.min(KEYS_MAX), intact, reply)).await?
     }
 
     /// Returns a chunk's metadata, or `None` if the drive does not have the chunk.

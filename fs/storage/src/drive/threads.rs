@@ -1,4 +1,4 @@
-//! Blocking calls on a few threads, for kernels that refuse io_uring.
+//! Blocking calls on threads, for kernels that refuse io_uring.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -12,9 +12,13 @@ use std::time::Duration;
 use super::device::{Completion, Device, IN_FLIGHT_MAX, Io, Waker};
 
 /// Enough threads for reads to continue while writes and a flush are in flight.
-const THREADS: usize = 6;
+const FIRST_THREADS: usize = 6;
+/// Further threads start while more operations are in flight, because an NVMe drive needs a deep queue.
+const THREADS_MAX: usize = 64;
 
 pub(super) struct Threads {
+    file: Arc<File>,
+    todo: Arc<Mutex<Receiver<(u64, Io)>>>,
     /// Set to `None` to stop the threads.
     work: Option<SyncSender<(u64, Io)>>,
     /// Operations that did not fit into the work channel; retried before every wait.
@@ -31,14 +35,18 @@ impl Threads {
         let (work, todo) = sync_channel::<(u64, Io)>(IN_FLIGHT_MAX);
         // Large enough for the completions of all queued work, so that no thread blocks on the engine.
         let (wake, ended) = sync_channel(4 * IN_FLIGHT_MAX);
-        let todo = Arc::new(Mutex::new(todo));
-        let mut threads = Vec::new();
-        for n in 0..THREADS {
-            let (file, todo, done) = (Arc::clone(&file), Arc::clone(&todo), wake.clone());
-            let run = move || work_through(&file, &todo, &done);
-            threads.push(thread::Builder::new().name(format!("drive-io-{n}")).spawn(run)?);
-        }
-        Ok(Self { work: Some(work), backlog: VecDeque::new(), ended, wake, threads, under_way: 0 })
+        let (todo, threads) = (Arc::new(Mutex::new(todo)), Vec::new());
+        let mut new =
+            Self { file, todo, work: Some(work), backlog: VecDeque::new(), ended, wake, threads, under_way: 0 };
+        (0..FIRST_THREADS).try_for_each(|_| new.add_thread())?;
+        Ok(new)
+    }
+
+    fn add_thread(&mut self) -> io::Result<()> {
+        let (file, todo, done) = (Arc::clone(&self.file), Arc::clone(&self.todo), self.wake.clone());
+        let builder = thread::Builder::new().name(format!("drive-io-{}", self.threads.len()));
+        self.threads.push(builder.spawn(move || work_through(&file, &todo, &done))?);
+        Ok(())
     }
 
     fn hand_over(&mut self) {
@@ -76,6 +84,10 @@ fn work_through(file: &File, todo: &Mutex<Receiver<(u64, Io)>>, done: &SyncSende
 impl Device for Threads {
     fn begin(&mut self, id: u64, io: Io) {
         self.under_way += 1;
+        if self.threads.len() < self.under_way.min(THREADS_MAX) {
+            // After a failure, the other threads do the work.
+            let _ = self.add_thread();
+        }
         self.backlog.push_back((id, io));
         self.hand_over();
     }
