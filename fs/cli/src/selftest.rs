@@ -1,5 +1,7 @@
 //! `forebay selftest`: prints each node's result.
 
+use std::collections::BTreeMap;
+
 use forebay_admin::operations::Connection;
 use forebay_admin::operations::selftest::{NodeResult, Selftest};
 
@@ -13,7 +15,15 @@ pub async fn run(connection: &Connection, test: Selftest, output: &Output) -> an
     };
     output.show(test.run(connection).await?, |nodes| {
         let heading = ["NODE", "WRITE", "READ", "PATH", "RESULT"].map(str::to_owned).to_vec();
-        table(&std::iter::once(heading).chain(nodes.iter().map(row)).collect::<Vec<_>>())
+        let mut text = table(&std::iter::once(heading).chain(nodes.iter().map(row)).collect::<Vec<_>>());
+        let mut by_reason = BTreeMap::<&str, Vec<&str>>::new();
+        for it in nodes.iter() {
+            it.rdma_unused.iter().for_each(|reason| by_reason.entry(reason).or_default().push(&it.node));
+        }
+        for (reason, names) in by_reason {
+            text = format!("{}\nRDMA is not used by {}: {reason}\n", text.trim_end(), names.join(","));
+        }
+        text
     });
     Ok(())
 }

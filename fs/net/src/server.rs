@@ -132,9 +132,8 @@ impl Server {
         limits: ServerLimits,
         rdma: Arc<RdmaPort>,
     ) -> io::Result<Self> {
-        let listener = TcpListener::bind(addr)
-            .await
-            .map_err(|e| io::Error::new(e.kind(), format!("cannot listen at {addr}: {e}")))?;
+        let listener =
+            socket::bind(addr).await.map_err(|e| io::Error::new(e.kind(), format!("cannot listen at {addr}: {e}")))?;
         let local = listener.local_addr()?;
         let (stop, stopping) = watch::channel(false);
         let shared = Arc::new(Shared {
@@ -206,7 +205,7 @@ async fn accept_one(listener: &TcpListener, shared: &Shared) -> (TcpStream, Sock
 
 /// Does the handshake, unless the peer's first byte is not that of TLS.
 async fn greet(mut stream: TcpStream, shared: &Shared) -> Result<Accepted, Refusal> {
-    socket::configure(&stream)?;
+    socket::configure(&stream, socket::DEAD_AFTER)?;
     let mut first = [0];
     stream.peek(&mut first).await?;
     if first == [tls::FIRST_BYTE] {

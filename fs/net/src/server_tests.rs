@@ -379,3 +379,11 @@ async fn ipv6_works_where_the_machine_has_it() {
     assert_eq!(connection.them(), &Endpoint { role: Role::Host, name: "host1".into() });
     assert_eq!(connection.call(Service::Tier, b"x".to_vec(), Bytes::new(), LONG).await.unwrap().body, "x");
 }
+
+#[tokio::test]
+async fn the_nodes_of_a_large_job_can_all_wait_to_be_accepted() {
+    let listener = crate::socket::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let most: usize = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap().trim().parse().unwrap();
+    let connect = |_| std::net::TcpStream::connect_timeout(&listener.local_addr().unwrap(), Duration::from_secs(10));
+    assert_eq!((0..most.min(400)).map(connect).collect::<Result<Vec<_>, _>>().unwrap().len(), most.min(400));
+}

@@ -58,7 +58,7 @@ pub(crate) enum TcpListener {
 impl TcpListener {
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         match NETWORK.get() {
-            None => net::TcpListener::bind(address).await.map(Self::Real),
+            None => crate::listen(address).await.map(Self::Real),
             Some(network) => Ok(Self::Simulated(network.listen(address), address)),
         }
     }

@@ -1,6 +1,7 @@
 //! The machine's RDMA devices, with the buffer pool registered on each.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
@@ -8,6 +9,7 @@ use forebay_direct::BufferPool;
 
 use crate::endpoint::{Endpoint, Identifier};
 use crate::error::{VerbsError, checked};
+use crate::interface::Interface;
 use crate::queue_pair::{QueuePair, most_pairs};
 use crate::table::{Handle, Region, Table, event};
 use crate::{PrivateData, library};
@@ -107,10 +109,11 @@ impl Adapter {
     }
 
     /// The local addresses that belong to RDMA devices, each with its device; at least one.
-    pub(crate) fn interfaces(&self) -> Result<Vec<(IpAddr, Handle)>, VerbsError> {
+    pub(crate) fn interfaces(&self) -> Result<Vec<(Interface, Handle)>, VerbsError> {
         let unlisted = |errno: nix::Error| VerbsError::Call { what: "list network interfaces", source: errno.into() };
         let mut found = Vec::new();
-        for address in nix::ifaddrs::getifaddrs().map_err(unlisted)?.filter_map(|interface| interface.address) {
+        for interface in nix::ifaddrs::getifaddrs().map_err(unlisted)? {
+            let Some(address) = interface.address else { continue };
             let ip = match (address.as_sockaddr_in(), address.as_sockaddr_in6()) {
                 (Some(v4), _) => IpAddr::V4(v4.ip()),
                 (_, Some(v6)) if !v6.ip().is_unicast_link_local() => IpAddr::V6(v6.ip()),
@@ -120,7 +123,10 @@ impl Adapter {
             if !ip.is_loopback() && probe.bind(SocketAddr::new(ip, 0)).is_ok() && !probe.info().device.is_null() {
                 // The probe's reference may be the only one that keeps the device's handle valid.
                 self.keep_devices()?;
-                found.push((ip, probe.info().device));
+                found.push((
+                    Interface::read(Path::new("/sys/class/net"), &interface.interface_name, ip),
+                    probe.info().device,
+                ));
             }
         }
         if found.is_empty() { Err(VerbsError::NoAddress) } else { Ok(found) }

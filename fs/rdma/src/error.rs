@@ -24,6 +24,9 @@ pub enum VerbsError {
     /// The address to listen at belongs to another interface.
     #[error("{0} is not an address of an RDMA device: listen at such an address, or at 0.0.0.0 or [::]")]
     OtherInterface(IpAddr),
+    /// None of the interfaces that the administrator has named can be used. These can.
+    #[error("--rdma-interface names no interface that has an RDMA device and an address: choose from {0}")]
+    NotNamed(String),
     /// The library is not installed.
     #[error("{LIBRARY} is not in {searched}: install it there")]
     NoLibrary {

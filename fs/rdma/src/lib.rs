@@ -10,6 +10,7 @@
 mod adapter;
 mod endpoint;
 mod error;
+mod interface;
 mod library;
 mod listener;
 mod queue_pair;

@@ -18,13 +18,11 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Listens on a free port at `ip`, or on every device if `ip` is unspecified.
-    pub fn bind(adapter: &Arc<Adapter>, ip: IpAddr) -> Result<Self, VerbsError> {
-        let is_covered = |own: &IpAddr| *own == ip || (ip.is_unspecified() && (ip.is_ipv6() || own.is_ipv4()));
-        let own: Vec<IpAddr> = adapter.interfaces()?.into_iter().map(|(own, _)| own).filter(is_covered).collect();
-        if own.is_empty() {
-            return Err(VerbsError::OtherInterface(ip));
-        }
+    /// Listens on a free port at `ip`, or on every device if `ip` is unspecified. Its addresses are those of the named
+    /// `interfaces`, or else of the fastest.
+    pub fn bind(adapter: &Arc<Adapter>, ip: IpAddr, interfaces: &[String]) -> Result<Self, VerbsError> {
+        let all = adapter.interfaces()?.into_iter().map(|(interface, _)| interface).collect();
+        let own = crate::interface::offered(all, ip, interfaces)?;
         let mut endpoint = Endpoint::watch(Identifier::open(adapter.table)?)?;
         endpoint.id.bind(SocketAddr::new(ip, 0))?;
         endpoint.id.listen()?;

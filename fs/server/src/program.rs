@@ -56,6 +56,9 @@ pub struct Arguments {
     /// Move chunks over RDMA: auto (where it works, else TCP), off, or require (do not start without it).
     #[arg(long, value_name = "MODE", default_value_t = RdmaMode::Auto)]
     rdma: RdmaMode,
+    /// Offer RDMA on this network interface; can be repeated [default: all with at least half the speed of the fastest].
+    #[arg(long = "rdma-interface", value_name = "NAME", value_delimiter = ',')]
+    rdma_interfaces: Vec<String>,
     /// Serve Prometheus metrics at this address, without authentication [default: off].
     #[arg(long, value_name = "IP:PORT", overrides_with = "metrics")]
     metrics: Option<SocketAddr>,
@@ -108,7 +111,12 @@ pub fn run(arguments: Arguments) -> anyhow::Result<()> {
     loop {
         // Dropping the runtime ends every task, and so closes the store.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build();
-        match runtime.context("no runtime")?.block_on(serve(&config, arguments.rdma, arguments.metrics, has_run))? {
+        match runtime.context("no runtime")?.block_on(serve(
+            &config,
+            (arguments.rdma, &arguments.rdma_interfaces),
+            arguments.metrics,
+            has_run,
+        ))? {
             Ending::Stopped => return Ok(()),
             Ending::Restart => has_run = true,
             Ending::Damaged => {}
@@ -131,7 +139,7 @@ fn host_name() -> std::io::Result<String> {
 
 async fn serve(
     config: &HostConfig,
-    rdma: RdmaMode,
+    (rdma, interfaces): (RdmaMode, &[String]),
     metrics: Option<SocketAddr>,
     has_run: bool,
 ) -> anyhow::Result<Ending> {
@@ -145,7 +153,7 @@ async fn serve(
         }
     });
     crate::replace_if_needed(config).await;
-    let host = match Host::start_with_rdma(config.clone(), rdma).await {
+    let host = match Host::start_with_rdma(config.clone(), rdma, interfaces).await {
         Err(error) if crate::host::new_store::mark_if_damaged(&config.dir, &error) => {
             tracing::warn!(%error, "the metadata store is damaged: restarting");
             return Ok(Ending::Damaged);

@@ -43,9 +43,9 @@ struct Shared {
 impl NetworkServer {
     /// Listens on `port` of every address.
     pub(super) async fn bind(port: u16, munge: Munge, service: Service) -> io::Result<Self> {
-        let listener = match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
+        let listener = match forebay_net::listen((Ipv6Addr::UNSPECIFIED, port).into()).await {
             Ok(listener) => listener,
-            Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?,
+            Err(_) => forebay_net::listen((Ipv4Addr::UNSPECIFIED, port).into()).await?,
         };
         let (munge_slots, read_slots) = (Semaphore::new(MUNGE_AT_ONCE), Semaphore::new(READS_AT_ONCE));
         Ok(Self {

@@ -57,6 +57,8 @@ pub struct NodeResult {
     pub read_bytes_per_sec: u64,
     /// `rdma` or `tcp`; unknown unless root runs the test.
     pub transport: Option<&'static str>,
+    /// Why it does not use RDMA with every host; unknown unless root runs the test.
+    pub rdma_unused: Option<String>,
     /// Whether a rate is below half of the median.
     pub is_outlier: bool,
 }
@@ -183,6 +185,7 @@ impl Selftest {
                 anyhow::Ok((self.copies() as f64 * INPUT_BYTES as f64 * 1e9 / nanos) as u64)
             };
             let status = serde_json::from_slice::<NodeStatus>(&read(tier, &format!("{stem}.status")).await?).ok();
+            let rdma_unused = status.as_ref().and_then(|it| it.paths.unused.get("rdma").cloned());
             let transport = status
                 .map(|it| if it.paths.bytes.rdma_bytes > it.paths.bytes.tcp_chunk_bytes { "rdma" } else { "tcp" });
             nodes.push(NodeResult {
@@ -190,6 +193,7 @@ impl Selftest {
                 write_bytes_per_sec: rate(0)?,
                 read_bytes_per_sec: rate(1)?,
                 transport,
+                rdma_unused,
                 is_outlier: false,
             });
         }

@@ -43,6 +43,8 @@ pub(super) struct State {
     pub adapters: Vec<IpAddr>,
     /// The adapter that cannot be reached.
     pub failed: Option<IpAddr>,
+    /// The adapter whose packets above 1 KiB are lost, and in which direction: from the host (0) or to it (1).
+    pub small_mtu: Option<(IpAddr, usize)>,
     /// Bytes of RDMA READs and WRITEs, by the listener's address.
     pub carried: HashMap<IpAddr, usize>,
     pub is_host_crowded: bool,
@@ -143,6 +145,13 @@ impl State {
     fn perform(&mut self, end: usize, work: Work) -> Result<Completed, VerbsError> {
         let peer = end ^ 1;
         if !self.ends[end].alive || !self.ends[peer].alive {
+            return Err(VerbsError::Transfer(12));
+        }
+        let (sender, is_large) = match &work {
+            Work::Read(..) => (peer, true),
+            Work::Send(_, message, write) => (end, write.is_some() || message.len() > 1024),
+        };
+        if is_large && self.small_mtu == Some((self.ends[end].ip, sender % 2)) {
             return Err(VerbsError::Transfer(12));
         }
         if work.remote().is_some_and(|remote| remote.key != KEY) {

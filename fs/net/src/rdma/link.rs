@@ -45,17 +45,45 @@ pub(super) struct Link {
     envelope: Envelope,
     credits: Credits<Held>,
     /// The authenticated connection that the offer came over. Either side ends the link when it ends.
-    connection: Connection,
+    connection: Arc<Connection>,
     started: Instant,
 }
 
 impl Link {
-    pub fn new(pair: Box<dyn QueuePair>, envelope: Envelope, connection: Connection) -> Self {
+    pub fn new(pair: Box<dyn QueuePair>, envelope: Envelope, connection: Arc<Connection>) -> Self {
         Self { pair, envelope, credits: Credits::new(), connection, started: Instant::now() }
     }
 
     pub fn is_sealed(&self) -> bool {
         self.envelope.is_sealed()
+    }
+
+    /// Has the host return a message that fills a packet of the largest size. Setting up a link needs only small packets,
+    /// and on RoCE the caller's interface alone decides on the size of the others.
+    pub async fn probe(&mut self, timing: &Timing) -> Result<(), String> {
+        // Earlier hosts would take the probe for a chunk request.
+        if self.connection.version() < forebay_wire::VERSION {
+            return Ok(());
+        }
+        let (caller, _reply) = oneshot::channel();
+        let (payload, until) = (Bytes::from_static(&[0; INLINE_BYTES]), Instant::now() + timing.offer);
+        let call = Call { body: Bytes::new(), payload, seal: None, reply_bytes: 0, until, caller, load: Arc::new(()) };
+        let id = self.credits.next_id().expect("a new link has all credits");
+        let exchange = async {
+            self.send(id, call)?;
+            loop {
+                let completed = poll_fn(|context| self.pair.poll_next(context)).await;
+                if let Completed::Received(message) = completed.map_err(|error| error.to_string())? {
+                    break self.receive(message);
+                }
+            }
+        };
+        let result = tokio::time::timeout_at(until, exchange).await.unwrap_or_else(|_| Err("no reply".to_owned()));
+        result.map_err(|cause| {
+            format!(
+                "large packets do not pass ({cause}): give both interfaces and all switches between them the same MTU"
+            )
+        })
     }
 
     /// Carries calls until the link fails, which is an error, or is no longer needed.

@@ -101,6 +101,7 @@ async fn an_altered_message_or_payload_ends_its_link_and_the_call_takes_tcp() {
     // The request, its payload, the reply's payload and the reply.
     for (passed, handled) in [1, 1, 2, 2].into_iter().enumerate() {
         let (fake, bed) = start(patient()).await;
+        bed.require().await.unwrap();
         lock(&fake.state).altered_after = Some(passed);
         assert_eq!(exchange(bed.peer.clone(), 1, CHUNK, CHUNK).await, Ok(true));
         assert_eq!((bed.bytes(), bed.patterns.handled.load(Ordering::SeqCst)), ((2 * CHUNK, 0), handled));
@@ -262,7 +263,7 @@ async fn off_and_a_machine_without_a_device_say_why() {
     connector.use_rdma(RdmaMode::Auto, &[]).await.unwrap();
     assert_eq!(connector.chunk_traffic().rdma_unused, Some(absent.to_string()));
     assert_eq!(connector.use_rdma(RdmaMode::Require, &[]).await.unwrap_err().reason, absent.to_string());
-    assert!(RdmaPort::open(RdmaMode::Require, [127, 0, 0, 1].into()).await.is_err());
+    assert!(RdmaPort::open(RdmaMode::Require, [127, 0, 0, 1].into(), &[]).await.is_err());
     assert!(!std::fs::read_to_string("/proc/self/maps").unwrap().contains("libibverbs"));
 }
 
@@ -332,7 +333,8 @@ async fn delays_failures_full_pools_and_abandoned_calls_give_no_wrong_byte() {
             (state.seed, state.delays, state.failures, state.pool_full) = (seed, 100, 15, 50);
         }
         for round in 0..12 {
-            bed.require().await.unwrap();
+            // The probe of a link can fail too.
+            while bed.require().await.is_err() {}
             let (abandoned, mut kept) = (load(&bed.peer, 5000..5012), load(&bed.peer, round * 24..(round + 1) * 24));
             let first = kept.join_next().await.unwrap().unwrap();
             drop(abandoned);
@@ -439,6 +441,18 @@ async fn calls_avoid_a_failed_adapter_until_it_is_repaired() {
         lock(&fake.state).failed = None;
         call_until(&bed, |route| route.links() == 2).await;
         assert!(shares(&fake, &bed, 5).await.iter().all(|bytes| *bytes >= 40 * CHUNK));
+        check_clean(&fake, &bed).await;
+    }
+}
+
+#[tokio::test]
+async fn a_path_that_loses_large_packets_gets_no_chunks_and_is_named() {
+    for (adapters, direction) in [(1, 0), (1, 1), (2, 0), (2, 1)] {
+        let (fake, bed) = start_with_adapters(adapters, 2, patient()).await;
+        lock(&fake.state).small_mtu = Some((adapter(0), direction));
+        let refusal = bed.require().await.err().unwrap_or_default();
+        assert_eq!(refusal.contains("the same MTU (at 127.0.1.0)"), adapters == 1, "{refusal}");
+        assert_eq!(shares(&fake, &bed, 5).await, [0, usize::from(adapters - 1) * 100 * CHUNK]);
         check_clean(&fake, &bed).await;
     }
 }

@@ -68,11 +68,12 @@ pub(super) struct Shared {
 }
 
 impl RdmaPort {
-    /// Listens at `ip`, or on all devices if it is unspecified. Fails only under [`RdmaMode::Require`].
-    pub async fn open(mode: RdmaMode, ip: IpAddr) -> Result<Self, RdmaRequired> {
+    /// Listens at `ip`, or on all devices if it is unspecified. It offers the named `interfaces`, or else the fastest.
+    /// Fails only under [`RdmaMode::Require`].
+    pub async fn open(mode: RdmaMode, ip: IpAddr, interfaces: &[String]) -> Result<Self, RdmaRequired> {
         let counts = Arc::new(Counts::default());
-        let counted = counts.clone();
-        let open = move || verbs::open(mode, Access::Private, counted.clone());
+        let (counted, interfaces) = (counts.clone(), interfaces.to_vec());
+        let open = move || verbs::open_to_serve(mode, Access::Private, counted.clone(), interfaces.clone());
         let mut port = Self::on(open().await, ip, Timing::default(), counts);
         if mode != RdmaMode::Off {
             port.keep_opening(open, ip);

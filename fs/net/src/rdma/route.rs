@@ -267,7 +267,7 @@ impl Dial {
             return Err("the buffer pool is kept for first links".to_owned().into());
         }
         let connected = self.connector.connect(&self.address).await;
-        let connection = connected.map_err(|error| Failure { reason: error.to_string(), unreachable: true })?;
+        let connection = Arc::new(connected.map_err(|error| Failure { reason: error.to_string(), unreachable: true })?);
         // An adapter may have an address of each family, and needs only one link.
         let is_free = |ip: IpAddr| self.linked.iter().all(|linked| *linked != ip && linked.is_ipv4() == ip.is_ipv4());
         let mut tried: Vec<SocketAddr> = Vec::new();
@@ -283,10 +283,18 @@ impl Dial {
             };
             let late = |_| Err("no RDMA connection in time".to_owned());
             let connecting = self.connect(connection.link_key(), address, nonce, is_sealed);
-            match timeout(self.enabled.timing.offer, connecting).await.unwrap_or_else(late) {
+            let linked = match timeout(self.enabled.timing.offer, connecting).await.unwrap_or_else(late) {
                 Ok((pair, envelope)) => {
+                    let mut link = Link::new(pair, envelope, connection.clone());
+                    link.probe(&self.enabled.timing).await.map(|()| link)
+                }
+                Err(reason) => Err(reason),
+            };
+            match linked {
+                Ok(link) => {
+                    tracing::debug!(host = self.address, ip = %address.ip(), "an RDMA link is up");
                     let alike = offered.iter().filter(|other| other.is_ipv4() == address.is_ipv4()).count();
-                    return Ok((Link::new(pair, envelope, connection), address.ip(), alike));
+                    return Ok((link, address.ip(), alike));
                 }
                 Err(reason) => reasons.push(format!("{reason} (at {})", address.ip())),
             }

@@ -121,6 +121,12 @@ impl ServedLink {
             return Err(Fault::Protocol("more requests than credits"));
         }
         self.unanswered += 1;
+        // The probe of a new link.
+        if request.body.is_empty() && matches!(request.payload, Payload::Inline(_)) {
+            let Request { id, body, payload, .. } = request;
+            let echo = self.envelope.pack(&Reply { id, outcome: Outcome::Done { body, payload } }, None);
+            return self.send(id, echo.ok_or(Fault::Protocol("a probe that is too long"))?, None);
+        }
         self.port.rdma_requests.fetch_add(1, Ordering::Relaxed);
         match request.payload.clone() {
             // Handlers get a payload of a block or more on a block boundary, as over TCP.

@@ -13,13 +13,23 @@ use super::{RdmaMode, TURNED_OFF};
 
 /// Opens this machine's devices, or says why RDMA is not used.
 pub(super) async fn open(mode: RdmaMode, access: Access, counts: Arc<Counts>) -> Result<Arc<dyn Fabric>, String> {
+    open_to_serve(mode, access, counts, Vec::new()).await
+}
+
+/// As [`open`], for a fabric whose listeners offer only these interfaces, if there are any.
+pub(super) async fn open_to_serve(
+    mode: RdmaMode,
+    access: Access,
+    counts: Arc<Counts>,
+    interfaces: Vec<String>,
+) -> Result<Arc<dyn Fabric>, String> {
     if mode == RdmaMode::Off {
         return Err(TURNED_OFF.to_owned());
     }
     // A machine without a device starts no thread, loads no library and pins no memory.
     forebay_rdma::find_device().map_err(|error| error.to_string())?;
     match tokio::task::spawn_blocking(move || Adapter::open(access, counts)).await {
-        Ok(Ok(adapter)) => Ok(Arc::new(Devices(adapter))),
+        Ok(Ok(adapter)) => Ok(Arc::new(Devices { adapter, interfaces })),
         Ok(Err(error)) => Err(error.to_string()),
         Err(error) => Err(format!("opening the RDMA devices was interrupted: {error}")),
     }
@@ -44,7 +54,10 @@ pub(super) async fn open_later<F: Future<Output = Result<Arc<dyn Fabric>, String
     }
 }
 
-struct Devices(Arc<Adapter>);
+struct Devices {
+    adapter: Arc<Adapter>,
+    interfaces: Vec<String>,
+}
 
 #[async_trait::async_trait]
 impl Fabric for Devices {
@@ -55,16 +68,16 @@ impl Fabric for Devices {
         private_data: &PrivateData,
     ) -> Result<(Box<dyn QueuePair>, PrivateData), VerbsError> {
         let access = if is_sealed { Access::Staged } else { Access::Exposed };
-        let (pair, theirs) = self.0.connect(peer, access, private_data).await?;
+        let (pair, theirs) = self.adapter.connect(peer, access, private_data).await?;
         Ok((Box::new(pair), theirs))
     }
 
     fn listen(&self, ip: IpAddr) -> Result<Box<dyn Listener>, VerbsError> {
-        Ok(Box::new(forebay_rdma::Listener::bind(&self.0, ip)?))
+        Ok(Box::new(forebay_rdma::Listener::bind(&self.adapter, ip, &self.interfaces)?))
     }
 
     fn is_crowded(&self) -> bool {
-        self.0.is_crowded()
+        self.adapter.is_crowded()
     }
 }
 

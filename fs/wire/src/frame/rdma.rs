@@ -80,7 +80,8 @@ pub struct Request {
     pub id: u64,
     /// How long the caller waits, in milliseconds.
     pub deadline_ms: u32,
-    /// The encoded [`ChunkRequest`](crate::chunk::ChunkRequest).
+    /// The encoded [`ChunkRequest`](crate::chunk::ChunkRequest). Since version 22 it may be empty: the host then only
+    /// returns the inline payload.
     pub body: Bytes,
     /// The bytes to store.
     pub payload: Payload,

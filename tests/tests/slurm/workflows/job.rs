@@ -58,7 +58,7 @@ chmod +x \$FOREBAY_IN_SET/file 2>&1 | grep -q 'Read-only file system'
 chmod +x \$FOREBAY_IN_OWN/file; test -x \$FOREBAY_IN_OWN/file; test ! -x \$FOREBAY_IN_SET/file
 END
 )
-completes $j; same "$(xargs <$j.log)" "/mnt/forebay-datasets/ro/job/$j/in/set data"
+completes $j; same "$(xargs <$j.log)" "/mnt/forebay-datasets/ro/.forebay/inputs/$(version_of $j)/set data"
 "#;
 
 const COW_INPUT_IS_PRIVATE_AND_WRITABLE: &str = r#"
@@ -214,6 +214,7 @@ const SELFTEST_CHECKS_EVERY_NODE_AND_CLEANS_UP: &str = r#"
 mkdir place
 forebay selftest $U/place --nodes 2 --size 8MiB >said
 same "$(grep -cE '^n[12] .*/s .*/s +tcp' said)" 2
+grep '^RDMA is not used by n1' said
 refused 'partition' forebay selftest $U/place -- --partition none
 forebay selftest $U/place -- --begin now+4minutes 2>said &
 within 60 says 'forebay-selftest.*READY' forebay job status
