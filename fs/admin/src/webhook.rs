@@ -205,9 +205,8 @@ fn read_url(path: &Path) -> Result<String, String> {
 }
 
 fn post_error(error: reqwest::Error) -> WebhookError {
-    let error = error.without_url();
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |&error| error.source());
-    WebhookError::Post(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+    let cause = forebay_program::console::with_causes(&error.without_url());
+    WebhookError::Post(forebay_types::certificate::explain(&cause, "the system's store").unwrap_or(cause))
 }
 
 fn read_cursor(path: &Path) -> io::Result<Option<Cursor>> {

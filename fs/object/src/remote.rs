@@ -22,10 +22,12 @@ mod settings;
 mod transport;
 mod trial;
 mod upload;
+mod versions;
 mod xml;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use chrono::{DateTime, Utc};
@@ -55,6 +57,9 @@ pub(crate) const TRIAL_NAME: &str = ".forebay-check";
 const CONCURRENT_DELETES: usize = 16;
 /// Concurrent requests for the sizes of an object's parts.
 const CONCURRENT_PARTS: usize = 16;
+
+/// How long a copy within the store may be pending. The caller then uploads the data instead.
+const COPY_PATIENCE: Duration = Duration::from_secs(60);
 
 /// A prefix in an object store.
 #[derive(Debug)]
@@ -237,7 +242,17 @@ impl RemoteTier {
 
     pub(crate) async fn copy(&self, from: &str, key: &str) -> Result<ObjectMeta, TierError> {
         let (from, to) = (&self.path(from)?, &self.path(key)?);
-        let copied = self.request(Retry::Brief, |backend| async move { Ok(backend.api.copy(from, to).await?) });
+        let copied = self.request(Retry::Brief, |backend| async move {
+            match (backend.api.copy(from, to).await.map_err(Fault::from), &backend.azure) {
+                (Ok(()), Some(azure)) => azure.finish_copy(to, COPY_PATIENCE).await,
+                // An earlier attempt has left a copy pending, perhaps of another source.
+                (Err(fault), Some(azure)) if fault.status == 409 => {
+                    let _ = azure.finish_copy(to, Duration::ZERO).await;
+                    Err(fault)
+                }
+                (copied, _) => copied,
+            }
+        });
         copied.await.map_err(|fault| self.explain(key, fault))?;
         self.head(key).await
     }

@@ -58,3 +58,28 @@ async fn a_standby_that_redirects_names_the_active_node() {
     let reason = tokio::join!(master.wrap(&key), serve).0.unwrap_err().reason;
     assert!(reason.contains("a standby that redirects to https://127.0.0.1:1: name the active node"), "{reason}");
 }
+
+#[tokio::test]
+async fn a_refused_certificate_of_the_key_service_is_explained() {
+    let (dir, key) = (tempfile::tempdir().unwrap(), DataKey::from_bytes(&[7; KEY_BYTES]).unwrap());
+    let make = |name: &str, is_ca: &str| {
+        let mut openssl = std::process::Command::new("openssl");
+        openssl
+            .current_dir(&dir)
+            .args("req -x509 -newkey ed25519 -nodes -addext subjectAltName=IP:127.0.0.1".split(' '));
+        openssl.args(["-subj", &format!("/CN={name}"), "-addext", &format!("basicConstraints=CA:{is_ca}")]);
+        assert!(openssl.args(["-out", name, "-keyout", &format!("{name}.key")]).output().unwrap().status.success());
+        dir.path().join(name)
+    };
+    let (authority, server) = (make("authority", "TRUE"), make("server", "FALSE"));
+    for (served, said) in [(&authority, "basicConstraints=CA:FALSE"), (&server, "no known CA has signed")] {
+        let certificate = forebay_net::https::Certificate::load((served, ""), (&served.with_extension("key"), ""));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (at, trusted) = (listener.local_addr().unwrap(), authority.display());
+        let master =
+            write(dir.path(), &format!("transit https://{at}/v1/transit/keys/k\ntoken hush\nca-file {trusted}"));
+        let serve = async { certificate.unwrap().acceptor().accept(listener.accept().await.unwrap().0).await };
+        let reason = tokio::join!(master.wrap(&key), serve).0.unwrap_err().reason;
+        assert!(reason.contains(said), "{reason}");
+    }
+}

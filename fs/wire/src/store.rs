@@ -11,6 +11,9 @@ use crate::cluster::TierCredentials;
 /// The URL schemes of object stores.
 pub const SCHEMES: [&str; 3] = ["s3://", "az://", "gs://"];
 
+/// The [`StoreSettings::account`] of a Requester Pays bucket. Hosts before version 22 refuse it.
+pub const REQUESTER: &str = "requester";
+
 /// Text that `Debug` hides.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
 pub struct Secret(pub String);
@@ -28,7 +31,7 @@ pub struct StoreSettings {
     pub endpoints: Vec<Endpoint>,
     /// The S3 region; empty for `us-east-1`.
     pub region: String,
-    /// The Azure storage account.
+    /// The account that is charged: Azure's storage account. For S3 it is [`REQUESTER`], or empty for the bucket's owner.
     pub account: String,
     /// How requests are authorized.
     pub auth: StoreAuth,
@@ -149,6 +152,11 @@ impl StoreSettings {
             },
         };
         Self { endpoints, region: region.into(), auth, ..Self::default() }
+    }
+
+    /// For S3: whether requests accept the charges of a Requester Pays bucket.
+    pub fn requester_pays(&self) -> bool {
+        self.account == REQUESTER
     }
 
     /// Returns the settings with `options` applied in order.

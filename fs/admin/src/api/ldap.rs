@@ -56,15 +56,7 @@ fn name_attributes(template: &str) -> Vec<&str> {
 }
 
 fn explain(error: LdapError) -> anyhow::Error {
-    // The TLS library gives only this name.
-    if error.to_string().contains("CaUsedAsEndEntity") {
-        let remedy = "make it with 'openssl req -addext basicConstraints=CA:FALSE'";
-        return anyhow::anyhow!("its certificate is marked as that of a CA, as a self-signed one often is: {remedy}");
-    }
-    if error.to_string().contains("UnknownIssuer") {
-        return anyhow::anyhow!("no known CA has signed its certificate: put that of its CA into [ldap] ca_file");
-    }
-    error.into()
+    forebay_types::certificate::explain(&error.to_string(), "[ldap] ca_file").map_or(error.into(), anyhow::Error::msg)
 }
 
 fn read_password(path: &Path) -> anyhow::Result<String> {

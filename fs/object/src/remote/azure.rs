@@ -1,7 +1,10 @@
-//! The two Azure requests that are not left to `object_store`. It cannot give metadata to a blob whose blocks its caller
-//! retries, and it deletes only in batches, which Azurite fails under a SAS token.
+//! The Azure requests that are not left to `object_store`. It cannot give metadata to a blob whose blocks its caller
+//! retries, it deletes only in batches, which Azurite fails under a SAS token, and it takes a pending copy for a finished one.
+
+use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use forebay_types::Backoff;
 use http::header::{CONTENT_LENGTH, ETAG, IF_NONE_MATCH};
 use object_store::azure::{AzureAuthorizer, AzureCredentialProvider};
 use object_store::client::HttpRequestBody;
@@ -53,6 +56,33 @@ impl BlobRequests {
     pub async fn delete(&self, path: &Path) -> Result<(), Fault> {
         let request = http::Request::delete(self.url(path)?.as_str());
         self.send(request, String::new()).await.map(drop)
+    }
+
+    /// Waits for at most `patience` until the copy to a blob has succeeded. Otherwise it removes the blob, which is
+    /// empty and refuses every write while the copy is pending.
+    pub async fn finish_copy(&self, path: &Path, patience: Duration) -> Result<(), Fault> {
+        let (mut url, began, mut backoff) = (self.url(path)?, Instant::now(), Backoff::from_millis(50, 2_000));
+        loop {
+            let headers = self.send(http::Request::head(url.as_str()), String::new()).await?;
+            let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+            match text("x-ms-copy-status") {
+                "" | "success" => return Ok(()),
+                // Azure does not announce the end of a copy.
+                "pending" if began.elapsed() < patience => tokio::time::sleep(backoff.failed()).await,
+                "pending" => {
+                    url.query_pairs_mut().append_pair("comp", "copy").append_pair("copyid", text("x-ms-copy-id"));
+                    let abort = http::Request::put(url.as_str()).header("x-ms-copy-action", "abort");
+                    match self.send(abort, String::new()).await {
+                        Err(fault) if fault.status != 409 => return Err(fault),
+                        // With 409, the copy has just ended.
+                        _ => break,
+                    }
+                }
+                _ => break,
+            }
+        }
+        self.delete(path).await?;
+        Err(Fault::new(Cause::Rejected, "the store has not finished the copy"))
     }
 
     fn url(&self, path: &Path) -> Result<Url, Fault> {

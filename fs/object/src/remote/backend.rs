@@ -88,6 +88,7 @@ pub(super) fn build(root: &Root, settings: &StoreSettings) -> Result<Vec<Arc<Bac
                         format!("{endpoint}/{}", root.bucket)
                     },
                     region: region(settings).to_owned(),
+                    requester_pays: settings.requester_pays(),
                     credentials: (!anonymous).then(|| credentials.clone()),
                     transport: transport.clone(),
                 };
@@ -170,6 +171,7 @@ fn s3(root: &Root, settings: &StoreSettings, credentials: AwsCredentialProvider)
         .with_region(region(settings))
         .with_credentials(credentials)
         .with_skip_signature(settings.auth == StoreAuth::Anonymous)
+        .with_request_payer(settings.requester_pays())
         .with_virtual_hosted_style_request(settings.virtual_host)
         .with_disable_bulk_delete(true)
         .with_retry(no_retries());

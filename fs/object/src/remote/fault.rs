@@ -21,8 +21,17 @@ const BAD_CREDENTIALS: [&str; 10] = [
     "UserSuspended",
 ];
 /// Error codes that are transient in spite of a status below 500.
-const TRANSIENT: [&str; 5] =
-    ["RequestTimeout", "IncompleteBody", "OperationAborted", "ConditionalRequestConflict", "SlowDown"];
+const TRANSIENT: [&str; 9] = [
+    "RequestTimeout",
+    "IncompleteBody",
+    "OperationAborted",
+    "ConditionalRequestConflict",
+    "SlowDown",
+    "Throttling",
+    "ThrottlingException",
+    "RequestLimitExceeded",
+    "IDPCommunicationError",
+];
 
 /// The kind of a failure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -104,12 +113,7 @@ impl Fault {
     pub fn of_network(error: &(dyn Error + 'static)) -> Self {
         let text = chain(error).last().unwrap_or(error).to_string();
         if text.contains("certificate") {
-            let remedy = if text.contains("UnknownIssuer") {
-                " (install ca-certificates, or for a private CA, set the tier's --ca-file)"
-            } else {
-                ""
-            };
-            Self::new(Cause::Tls, &format!("{text}{remedy}"))
+            Self::new(Cause::Tls, &forebay_types::certificate::explain(&text, "the tier's --ca-file").unwrap_or(text))
         } else if text.contains("corrupt message") {
             Self::new(Cause::Tls, "the endpoint does not speak TLS (does its URL begin with http://?)")
         } else {
@@ -118,8 +122,10 @@ impl Fault {
     }
 
     /// Turns a failed request to a credential provider into a failure of the request that needed the credentials.
-    pub fn of_provider(self) -> Self {
-        let cause = if self.is_transient() { Cause::Busy } else { Cause::Credentials };
+    /// It is transient also with one of the provider's `passing` statuses.
+    pub fn of_provider(self, passing: &[u16]) -> Self {
+        let cause =
+            if self.is_transient() || passing.contains(&self.status) { Cause::Busy } else { Cause::Credentials };
         Self { cause, status: 0, text: format!("the credential provider failed: {}", self.text) }
     }
 }

@@ -1,4 +1,6 @@
 //! Sources of credentials. A metadata service is contacted, and a program run, only if the settings name that provider.
+//!
+//! The providers of `object_store` are not used, because a failed renewal makes them drop a credential that is still valid.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -7,20 +9,25 @@ use std::time::{Duration, Instant};
 use chrono::{DateTime, Utc};
 use forebay_wire::store::{Secret, StoreAuth, StoreSettings};
 use futures::future::{BoxFuture, FutureExt};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider};
-use object_store::azure::{AzureAccessKey, AzureCredential, AzureCredentialProvider, MicrosoftAzureBuilder, split_sas};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH};
+use object_store::aws::{AwsCredential, AwsCredentialProvider};
+use object_store::azure::{AzureAccessKey, AzureCredential, AzureCredentialProvider, split_sas};
 use object_store::client::HttpRequestBody;
 use object_store::gcp::{GcpCredential, GcpCredentialProvider, GoogleCloudStorageBuilder};
 use object_store::{CredentialProvider, StaticCredentialProvider};
-use serde_json::Value;
+use serde_json::{Value, json};
+use url::Url;
 
-use super::backend::{no_retries, normal_url, region};
+use super::backend::{normal_url, region};
 use super::fault::{Cause, Fault};
-use super::settings::is_printable;
+use super::settings::{is_printable, parse_url};
 use super::transport::Transport;
+use super::xml::Element;
 
 /// The metadata service of all three clouds.
 const METADATA_SERVICE: &str = "http://169.254.169.254";
+/// Azure's service answers so while it is updated, for up to 70 s.
+const AZURE_UPDATING: &[u16] = &[404, 410];
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Credentials are renewed this long before they expire, or after half of their life if that is later.
 const RENEW_BEFORE: Duration = Duration::from_secs(300);
@@ -93,11 +100,6 @@ fn metadata_service(endpoint: &str) -> Result<String, Fault> {
 }
 
 pub(super) fn aws(settings: &StoreSettings) -> Result<AwsCredentialProvider, Fault> {
-    // `object_store` makes its providers available only as part of a client.
-    let provider_of = |builder: AmazonS3Builder| -> Result<AwsCredentialProvider, Fault> {
-        let builder = builder.with_bucket_name("unused").with_region(region(settings)).with_retry(no_retries());
-        Ok(builder.with_http_connector(Transport::to_provider(settings)?).build()?.credentials().clone())
-    };
     let fixed = |key_id: &str, secret_key: &str, token: &str| -> AwsCredentialProvider {
         let token = (!token.is_empty()).then(|| token.to_owned());
         Arc::new(StaticCredentialProvider::new(AwsCredential {
@@ -111,20 +113,26 @@ pub(super) fn aws(settings: &StoreSettings) -> Result<AwsCredentialProvider, Fau
             Ok(fixed(&access_key.0, &secret_key.0, &session_token.0))
         }
         StoreAuth::Instance { endpoint } => {
-            provider_of(AmazonS3Builder::new().with_metadata_endpoint(metadata_service(&endpoint)?))
+            let (transport, url) = (Transport::to_provider(settings, &[])?, metadata_service(&endpoint)?);
+            Ok(Arc::new(Refreshing::new(move || aws_instance(transport.clone(), url.clone()).boxed())))
         }
         StoreAuth::WebIdentity { endpoint, role_arn, token_file } => {
-            let mut builder = AmazonS3Builder::new()
-                .with_config(AmazonS3ConfigKey::WebIdentityTokenFile, token_file)
-                .with_config(AmazonS3ConfigKey::RoleArn, role_arn)
-                .with_config(AmazonS3ConfigKey::RoleSessionName, "forebay");
-            if !endpoint.is_empty() {
-                builder = builder.with_config(AmazonS3ConfigKey::StsEndpoint, normal_url(&endpoint)?);
-            }
-            provider_of(builder)
+            let amazon = format!("https://sts.{}.amazonaws.com", region(settings));
+            let url = parse_url(if endpoint.is_empty() { &amazon } else { &endpoint });
+            let mut url = url.map_err(|reason| Fault::new(Cause::Rejected, &reason))?;
+            url.query_pairs_mut().extend_pairs([
+                ("Action", "AssumeRoleWithWebIdentity"),
+                ("Version", "2011-06-15"),
+                ("RoleArn", role_arn.as_str()),
+                ("RoleSessionName", "forebay"),
+            ]);
+            let transport = Transport::to_provider(settings, &[])?;
+            Ok(Arc::new(Refreshing::new(move || {
+                web_identity(transport.clone(), url.clone(), token_file.clone()).boxed()
+            })))
         }
         StoreAuth::Container { endpoint, token_file } => {
-            let (transport, url) = (Transport::to_provider(settings)?, normal_url(&endpoint)?);
+            let (transport, url) = (Transport::to_provider(settings, &[])?, normal_url(&endpoint)?);
             Ok(Arc::new(Refreshing::new(move || container(transport.clone(), url.clone(), token_file.clone()).boxed())))
         }
         StoreAuth::Process { command } => Ok(Arc::new(Refreshing::new(move || process(command.clone()).boxed()))),
@@ -141,14 +149,10 @@ pub(super) fn azure(settings: &StoreSettings) -> Result<AzureCredentialProvider,
             AzureCredential::SASToken(split_sas(&token.0).map_err(|_| unusable("the SAS token is malformed"))?)
         }
         StoreAuth::Instance { endpoint } => {
-            let builder = MicrosoftAzureBuilder::new()
-                .with_account(&settings.account)
-                .with_container_name("unused")
-                .with_credential_type("managed_identity")
-                .with_msi_endpoint(metadata_service(endpoint)? + "/metadata/identity/oauth2/token")
-                .with_retry(no_retries())
-                .with_http_connector(Transport::to_provider(settings)?);
-            return Ok(builder.build()?.credentials().clone());
+            let query = "api-version=2019-08-01&resource=https%3A%2F%2Fstorage.azure.com";
+            let url = format!("{}/metadata/identity/oauth2/token?{query}", metadata_service(endpoint)?);
+            let transport = Transport::to_provider(settings, AZURE_UPDATING)?;
+            return Ok(Arc::new(Refreshing::new(move || azure_instance(transport.clone(), url.clone()).boxed())));
         }
         _ => AzureCredential::SASToken(Vec::new()),
     };
@@ -163,38 +167,78 @@ pub(super) fn google(settings: &StoreSettings) -> Result<GcpCredentialProvider, 
             let client = builder.build().map_err(|_| unusable("the service account's JSON key is malformed"))?;
             Ok(client.credentials().clone())
         }
-        // The provider of `object_store` takes the service's address only from the environment.
         StoreAuth::Instance { endpoint } => {
             let url = metadata_service(endpoint)? + "/computeMetadata/v1/instance/service-accounts/default/token";
-            let transport = Transport::to_provider(settings)?;
+            let transport = Transport::to_provider(settings, &[])?;
             Ok(Arc::new(Refreshing::new(move || google_instance(transport.clone(), url.clone()).boxed())))
         }
         _ => Ok(Arc::new(StaticCredentialProvider::new(GcpCredential { bearer: String::new() }))),
     }
 }
 
-async fn get_json(transport: &Transport, request: http::request::Builder) -> Result<Value, Fault> {
+async fn get_text(transport: &Transport, request: http::request::Builder) -> Result<String, Fault> {
     let request = request.body(HttpRequestBody::empty()).map_err(|_| unusable("the provider's token is not text"))?;
-    Ok(serde_json::from_slice(&transport.send(request).await?.1).unwrap_or_default())
+    Ok(String::from_utf8_lossy(&transport.send(request).await?.1).trim().to_owned())
+}
+
+async fn get_json(transport: &Transport, request: http::request::Builder) -> Result<Value, Fault> {
+    Ok(serde_json::from_str(&get_text(transport, request).await?).unwrap_or_default())
+}
+
+fn access_token(reply: &Value) -> Result<String, Fault> {
+    let token = reply["access_token"].as_str().filter(|token| is_printable(token));
+    token.map(str::to_owned).ok_or_else(|| unusable("the metadata service returned no access_token"))
 }
 
 async fn google_instance(transport: Transport, url: String) -> Fetched<GcpCredential> {
     let reply = get_json(&transport, http::Request::get(url).header("metadata-flavor", "Google")).await?;
-    let token = reply["access_token"].as_str().filter(|token| is_printable(token));
-    let bearer = token.ok_or_else(|| unusable("the metadata service returned no access_token"))?.to_owned();
     let life = reply["expires_in"].as_u64().map_or(DEFAULT_LIFE, Duration::from_secs);
-    Ok((GcpCredential { bearer }, life.min(DEFAULT_LIFE)))
+    Ok((GcpCredential { bearer: access_token(&reply)? }, life.min(DEFAULT_LIFE)))
 }
 
-/// The provider of `object_store` accepts a URL only together with a token file.
+async fn azure_instance(transport: Transport, url: String) -> Fetched<AzureCredential> {
+    let reply = get_json(&transport, http::Request::get(url).header("metadata", "true")).await?;
+    let end = reply["expires_on"].as_str().and_then(|text| DateTime::from_timestamp(text.parse().ok()?, 0));
+    Ok((AzureCredential::BearerToken(access_token(&reply)?), end.map_or(DEFAULT_LIFE, time_until)))
+}
+
+/// Uses version 2 of Amazon's metadata service.
+async fn aws_instance(transport: Transport, url: String) -> Fetched<AwsCredential> {
+    let begin = http::Request::put(format!("{url}/latest/api/token")).header(CONTENT_LENGTH, "0");
+    let session = get_text(&transport, begin.header("x-aws-ec2-metadata-token-ttl-seconds", "600")).await?;
+    let about = |role: &str| {
+        let request = http::Request::get(format!("{url}/latest/meta-data/iam/security-credentials/{role}"));
+        request.header("x-aws-ec2-metadata-token", &session)
+    };
+    let role = get_text(&transport, about("")).await?;
+    aws_credential(&get_json(&transport, about(&role)).await?, "the metadata service")
+}
+
+async fn read_token(file: &str) -> Result<String, Fault> {
+    let token = tokio::fs::read_to_string(file).await;
+    Ok(token.map_err(|error| unusable(&format!("cannot read the token file {file}: {error}")))?.trim().to_owned())
+}
+
+async fn web_identity(transport: Transport, mut url: Url, token_file: String) -> Fetched<AwsCredential> {
+    let token = read_token(&token_file).await?;
+    url.query_pairs_mut().append_pair("WebIdentityToken", &token);
+    let reply = get_text(&transport, http::Request::post(url.as_str()).header(CONTENT_LENGTH, "0")).await?;
+    let root = Element::parse(reply.as_bytes()).unwrap_or_default();
+    let found = root.child("AssumeRoleWithWebIdentityResult").and_then(|result| result.child("Credentials"));
+    let fields = found.iter().flat_map(|it| &it.children).map(|it| (it.name.clone(), json!(it.text.trim())));
+    aws_credential(&Value::Object(fields.collect()), "STS")
+}
+
 async fn container(transport: Transport, url: String, token_file: String) -> Fetched<AwsCredential> {
     let mut request = http::Request::get(url);
     if !token_file.is_empty() {
-        let token = tokio::fs::read_to_string(&token_file).await;
-        let token = token.map_err(|error| unusable(&format!("cannot read the token file {token_file}: {error}")))?;
-        request = request.header(http::header::AUTHORIZATION, token.trim());
+        request = request.header(AUTHORIZATION, read_token(&token_file).await?);
     }
     aws_credential(&get_json(&transport, request).await?, "the container credentials service")
+}
+
+fn time_until(end: DateTime<Utc>) -> Duration {
+    (end - Utc::now()).to_std().unwrap_or_default()
 }
 
 /// Runs a `credential_process`. Nothing that it prints goes into an error.
@@ -223,7 +267,7 @@ fn aws_credential(reply: &Value, source: &str) -> Fetched<AwsCredential> {
     };
     let life = match reply["Expiration"].as_str().map(DateTime::parse_from_rfc3339) {
         None => DEFAULT_LIFE,
-        Some(Ok(end)) => (end.to_utc() - Utc::now()).to_std().unwrap_or_default(),
+        Some(Ok(end)) => time_until(end.to_utc()),
         Some(Err(_)) => {
             return Err(unusable(&format!("{source} returned an Expiration that is not in RFC 3339 format")));
         }

@@ -113,6 +113,11 @@ pub fn parse_endpoints(text: &str) -> Result<Vec<Endpoint>, TierError> {
 
 /// Checks that the settings suit the tier at `url`, without contacting anything.
 pub fn check_settings(url: &str, settings: &StoreSettings) -> Result<(), TierError> {
+    if Root::parse(url).is_ok_and(|root| root.kind == Kind::S3 && root.bucket.ends_with("--x-s3")) {
+        let reason =
+            format!("{url} is a directory bucket of S3 Express, which is not supported: use a general purpose bucket");
+        return Err(TierError::Invalid { reason });
+    }
     crate::Tier::open_with(url, settings, None).map(drop)
 }
 
@@ -125,7 +130,8 @@ pub(super) fn check(kind: Kind, settings: &StoreSettings) -> Result<(), String> 
     let s3_only = settings.virtual_host || settings.checksum || settings.encryption != Encryption::BucketDefault;
     refuse(kind != Kind::S3 && s3_only, "--addressing, --sse and --checksum are for s3:// only")?;
     refuse(kind != Kind::S3 && !settings.region.is_empty(), "--region is for s3:// only")?;
-    refuse(kind != Kind::Azure && !settings.account.is_empty(), "a storage account is for az:// only")?;
+    let has_account = !(settings.account.is_empty() || kind == Kind::S3 && settings.requester_pays());
+    refuse(kind != Kind::Azure && has_account, "a storage account is for az:// only")?;
     refuse(kind == Kind::Azure && settings.account.is_empty(), "it has no storage account: give --account")?;
     refuse(!is_word(&settings.account, ""), "a storage account's name has only letters and digits")?;
     match &settings.encryption {

@@ -48,6 +48,7 @@ fn settings_that_cannot_work_are_refused_at_once() {
         ("s3://b", StoreSettings { encryption: short_key, ..local.clone() }, "32 bytes"),
         ("gs://b", StoreSettings { auth: keys("id"), ..local.clone() }, "another kind of store"),
         ("gs://b", StoreSettings { checksum: true, ..local.clone() }, "s3:// only"),
+        ("s3://b--usw2-az1--x-s3/p", local.clone(), "S3 Express"),
         ("az://c", local.clone(), "--account"),
     ] {
         let error = check_settings(url, &settings).unwrap_err().to_string();

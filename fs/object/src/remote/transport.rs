@@ -53,7 +53,8 @@ pub(super) struct Transport {
     client: HttpClient,
     idle: Duration,
     secrets: Arc<[Secret]>,
-    is_provider: bool,
+    /// For a credential provider: the statuses below 500 with which it reports an outage.
+    provider: Option<&'static [u16]>,
     accepts_gzip: bool,
     /// A header to add to each request, and its value.
     condition: Option<(&'static str, &'static str)>,
@@ -71,19 +72,19 @@ impl Transport {
             client: client(settings, plain)?,
             idle,
             secrets: settings::secrets(settings),
-            is_provider: false,
+            provider: None,
             accepts_gzip,
             condition: None,
         })
     }
 
-    /// Creates the transport to a credential provider.
-    pub fn to_provider(settings: &StoreSettings) -> Result<Self, Fault> {
+    /// Creates the transport to a credential provider, which reports outages also with the `passing` statuses.
+    pub fn to_provider(settings: &StoreSettings, passing: &'static [u16]) -> Result<Self, Fault> {
         Ok(Self {
             client: client(settings, true)?,
             idle: SHORT_IDLE_TIMEOUT,
             secrets: Arc::new([]),
-            is_provider: true,
+            provider: Some(passing),
             accepts_gzip: false,
             condition: None,
         })
@@ -96,7 +97,10 @@ impl Transport {
 
     /// Sends a request, and returns the response if it is a success.
     pub async fn send(&self, request: HttpRequest) -> Result<(Parts, Bytes), Fault> {
-        self.exchange(request).await.map_err(|fault| if self.is_provider { fault.of_provider() } else { fault })
+        self.exchange(request).await.map_err(|fault| match self.provider {
+            Some(passing) => fault.of_provider(passing),
+            None => fault,
+        })
     }
 
     async fn exchange(&self, mut request: HttpRequest) -> Result<(Parts, Bytes), Fault> {

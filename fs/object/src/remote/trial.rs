@@ -12,9 +12,11 @@ use forebay_wire::store::{StoreReport, StoreSettings, Trial};
 use forebay_wire::tier::TierError;
 use futures::future::{FutureExt, join_all};
 use object_store::PutPayload;
+use object_store::path::Path;
 use tokio::time::timeout;
 
 use super::fault::{Cause, Fault};
+use super::settings::Kind;
 use super::upload::{Conditional, SmallObject};
 use super::{RemoteTier, TRIAL_NAME, lock, random_name};
 use crate::UserMetadata;
@@ -76,7 +78,12 @@ impl RemoteTier {
             return Err(error);
         }
         let listed = denial.map_or(Ok(()), Err);
-        report.features.push(outcome("list", &listed, "only prefixes that the store's policy grants can be staged"));
+        let mut consequence = "only prefixes that the store's policy grants can be staged".to_owned();
+        if self.root.kind == Kind::S3 && !settings.requester_pays() {
+            // Such a bucket gives no other error.
+            consequence += " (a Requester Pays bucket needs --requester-pays)";
+        }
+        report.features.push(outcome("list", &listed, &consequence));
         if let Some((first, others)) = up.split_first().filter(|_| write) {
             match timeout(WRITE_TIMEOUT, first.try_writes(others, &mut report.features)).await {
                 Ok(tried) => tried?,
@@ -133,8 +140,19 @@ impl RemoteTier {
             features.push(trial("metadata", (!kept).then(|| "the store drops user-defined metadata".to_owned())));
             shared = self.check_shared(others, key).await;
         }
+        if self.keeps_versions(object.path).await {
+            let problem = "the bucket keeps the versions of deleted objects, so keep= and the removal of evicted data \
+                           free no space; give it a lifecycle rule that expires old versions";
+            features.push(trial("freeing_space", Some(problem.to_owned())));
+        }
         features.push(outcome("delete", &self.delete_one(key).await, undeletable));
         shared
+    }
+
+    /// Whether an object has a version id. On Google, every object has one.
+    async fn keeps_versions(&self, path: &Path) -> bool {
+        self.root.kind != Kind::Gcs
+            && self.fetch(path, None).await.is_ok_and(|found| found.meta.version.is_some_and(|id| id != "null"))
     }
 
     /// Checks that the other endpoints have an object that was written through this one.

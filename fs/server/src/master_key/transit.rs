@@ -79,6 +79,8 @@ impl Transit {
         let engine = &self.engine;
         let unreachable = |error: reqwest::Error| {
             let cause = forebay_program::console::with_causes(&error.without_url());
+            let cause =
+                forebay_types::certificate::explain(&cause, "the file of a line 'ca-file PATH'").unwrap_or(cause);
             format!("the key service {engine} cannot be reached: {cause}")
         };
         let request = self.client()?.post(format!("{engine}/{verb}/{}", self.name));

@@ -126,3 +126,27 @@ async fn errors_name_the_provider_and_show_no_secret() {
         assert!(!format!("{error} {tier:?}").contains("hush"), "{error} {tier:?}");
     }
 }
+
+#[tokio::test]
+async fn an_outage_of_a_provider_is_transient_and_leaves_its_last_credential_in_use() {
+    let (store, service, token_file) = (Mock::start(1), Mock::start(1), tempfile::NamedTempFile::new().unwrap());
+    store.put("k", "x");
+    let (endpoint, token_file) = (service.endpoints[0].clone(), token_file.path().display().to_string());
+    let azure = StoreAuth::Instance { endpoint: endpoint.clone() };
+    let sts = StoreAuth::WebIdentity { endpoint, role_arn: "role".into(), token_file };
+    for (url, auth, status, code) in
+        [("az://b", &azure, 404, ""), ("az://b", &azure, 410, ""), ("s3://b", &sts, 400, "Throttling")]
+    {
+        service.quirk(move |_, _| error(status, code, ""));
+        let error = open_as(url, &store, auth.clone()).head("k").await.unwrap_err();
+        assert!(error.is_transient(), "{status} {code}: {error}");
+    }
+    // It is renewed after half of its life.
+    let end = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + 20;
+    service.quirk(move |_, _| ok(format!(r#"{{"access_token": "last", "expires_on": "{end}"}}"#)));
+    let tier = open_as("az://b", &store, azure);
+    assert_eq!(sent(&tier, &store).await.0, "Bearer last");
+    service.quirk(|_, _| error(410, "", ""));
+    until("a renewal has failed", async || sent(&tier, &store).await.0 == "Bearer last" && service.count(|_| true) > 0)
+        .await;
+}

@@ -66,3 +66,33 @@ async fn gateways_may_be_down_but_must_serve_one_store() {
     );
     assert!(lacking(&mock).await.unwrap_err().to_string().contains("gateways of one store"));
 }
+
+#[tokio::test]
+async fn the_trial_notices_that_a_bucket_keeps_old_versions() {
+    let mock = Mock::start(1);
+    for (id, expected) in [("null", &[][..]), ("3HL4kqtJ", &["freeing_space"][..])] {
+        mock.quirk(move |request, bucket| {
+            let mut response = bucket.answer(&request);
+            response.headers.insert("x-amz-version-id".into(), id.into());
+            response
+        });
+        assert_eq!(lacking(&mock).await.unwrap(), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_requester_pays_bucket_works_only_if_its_charges_are_accepted() {
+    let mock = Mock::start(1);
+    mock.quirk(|request, bucket| {
+        let is_signed = request.header("authorization").contains("x-amz-request-payer");
+        match is_signed && request.header("x-amz-request-payer") == "requester" {
+            true => bucket.answer(&request),
+            false => error(403, "AccessDenied", ""),
+        }
+    });
+    let report = Tier::try_out("s3://b", &settings(&mock), true).await.unwrap();
+    assert!(report.features[0].problem.as_ref().unwrap().contains("--requester-pays"), "{report:?}");
+    let paying = StoreSettings { account: forebay_wire::store::REQUESTER.into(), ..settings(&mock) };
+    let report = Tier::try_out("s3://b", &paying, true).await.unwrap();
+    assert!(report.features.iter().all(|feature| feature.problem.is_none()), "{report:?}");
+}

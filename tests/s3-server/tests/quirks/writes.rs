@@ -267,3 +267,43 @@ async fn objects_come_back_through_the_xml_api_of_google() {
     tier.delete(found.into_iter().map(|object| object.key).collect()).await.unwrap();
     assert!(mock.state().bucket.objects.is_empty());
 }
+
+/// Azure may reply to a copy before it is done. The target is empty meanwhile, and refuses every change.
+#[tokio::test]
+async fn a_pending_copy_on_azure_is_awaited_or_removed() {
+    let mock = Mock::start(1);
+    mock.put("old", "data");
+    let settings = StoreSettings { account: "lab".into(), auth: StoreAuth::Anonymous, ..settings(&mock) };
+    let tier = Tier::open_with("az://b", &settings, None).unwrap();
+    let source = tier.head("old").await.unwrap();
+    for (key, is_left_over, outcome) in [("a", false, "success"), ("b", false, "failed"), ("c", true, "aborted")] {
+        let (mut status, mut looks) = (if is_left_over { "pending" } else { "" }, 0);
+        mock.put(key, "");
+        mock.quirk(move |request, bucket| match request.method.as_str() {
+            _ if request.key() != key => bucket.answer(&request),
+            "PUT" if request.header("x-ms-copy-action") == "abort" && request.query["copyid"] == "7" => {
+                status = "aborted";
+                forebay_s3_server::ok("")
+            }
+            "PUT" | "DELETE" if status == "pending" => forebay_s3_server::error(409, "PendingCopyOperation", ""),
+            "PUT" => {
+                status = "pending";
+                forebay_s3_server::ok("")
+            }
+            _ => {
+                looks += 1;
+                if looks == 3 && !is_left_over {
+                    status = outcome;
+                    bucket.put(key, if outcome == "success" { &b"data"[..] } else { &[] }, &Default::default());
+                }
+                let mut response = bucket.answer(&request);
+                response.headers.insert("x-ms-copy-status".into(), status.into());
+                response.headers.insert("x-ms-copy-id".into(), "7".into());
+                response
+            }
+        });
+        let copied = tier.copy(("old", &source.etag), key, Default::default()).await;
+        assert_eq!(copied.ok().map(|copy| copy.size_bytes), (outcome == "success").then_some(4), "{outcome}");
+        assert_eq!(mock.state().bucket.objects.contains_key(key), outcome == "success");
+    }
+}

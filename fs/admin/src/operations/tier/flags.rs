@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use forebay_client::ClientError;
 use forebay_object::remote::parse_endpoints;
-use forebay_wire::store::{Encryption, Secret, StoreAuth, StoreOption};
+use forebay_wire::store::{Encryption, REQUESTER, Secret, StoreAuth, StoreOption};
 
 use super::credentials::{self, Credentials, Provider};
 use super::profiles::Profile;
@@ -55,6 +55,9 @@ pub struct StoreFlags {
     /// For s3: the checksum header of uploads, which Object Lock requires [default: none].
     #[arg(long)]
     checksum: Option<Checksum>,
+    /// For s3: accept the charges of a Requester Pays bucket; =false ends that.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    requester_pays: Option<bool>,
     /// Do not try the store first.
     #[arg(long)]
     pub(crate) no_check: bool,
@@ -112,6 +115,12 @@ impl StoreFlags {
         }
         options.extend(self.region.clone().or(region).map(|region| StoreOption::Region(region.trim().to_owned())));
         options.extend(self.account.clone().or(account).map(StoreOption::Account));
+        if let Some(pays) = self.requester_pays {
+            if !url.starts_with("s3:") {
+                return Err(invalid("--requester-pays is for s3:// only".to_owned()));
+            }
+            options.push(StoreOption::Account(if pays { REQUESTER.to_owned() } else { String::new() }));
+        }
         options.extend(self.certificates()?.map(StoreOption::CaPem));
         options.extend(self.addressing.map(|style| StoreOption::VirtualHost(style == Addressing::VirtualHost)));
         options.extend(self.encryption()?.map(StoreOption::Encryption));
