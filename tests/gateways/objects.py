@@ -115,6 +115,10 @@ def check_directories_come_and_go_with_their_keys():
     refused("404", s3.head_object, Bucket="dirs", Key="kept/")
     s3.delete_object(Bucket="dirs", Key="kept/y")
     assert tree(directory) == ["link", "made"]
+    # A client must find what a listing names, also if that is the empty directory of a job.
+    assert s3.list_objects_v2(Bucket="dirs", Delimiter="/")["CommonPrefixes"] == [{"Prefix": "made/"}]
+    assert s3.head_object(Bucket="dirs", Key="made/")["ContentLength"] == 0 and read(s3, "dirs", "made/") == b""
+    refused("404", s3.head_object, Bucket="dirs", Key="link/")
 
 
 def check_a_put_succeeds_while_others_remove_its_directories():
@@ -150,6 +154,23 @@ def check_one_of_16_conditional_puts_wins():
     assert tree(directory) == ["d", "d/k"]
     s3.delete_object(Bucket="race", Key="d/k", IfMatch=etag("race", "d/k"))
     assert tree(directory) == []
+
+
+def check_a_failed_condition_is_named():
+    new_bucket("named")
+    place = {"Bucket": "named", "Key": "k"}
+    s3.put_object(**place)
+    for name, call, more in [
+        ("If-None-Match", s3.put_object, {"IfNoneMatch": "*"}),
+        ("If-Match", s3.put_object, {"IfMatch": '"0"'}),
+        ("If-Unmodified-Since", s3.get_object, {"IfUnmodifiedSince": "2001-01-01"}),
+        ("x-amz-copy-source-If-Match", s3.copy_object, {"Key": "l", "CopySource": "named/k", "CopySourceIfMatch": '"0"'}),
+    ]:
+        try:
+            found = call(**{**place, **more})
+        except s3.exceptions.ClientError as error:
+            found = error.response["Error"]
+        assert found.get("Condition") == name, found
 
 
 def check_a_get_survives_a_replacement_and_is_cut_by_a_change_in_place():

@@ -9,7 +9,8 @@ use super::{ATTEMPTS, Open};
 use crate::bucket::Bucket;
 use crate::error::{Error, Result, refusal, unless};
 use crate::key::Key;
-use crate::record::{Object, fingerprint};
+use crate::list::{self, Query};
+use crate::record::{Object, Record, fingerprint};
 
 pub struct Source {
     pub bucket: Bucket,
@@ -26,13 +27,27 @@ fn changed() -> Error {
     refusal!(OperationAborted, "a program has changed the file while it was read: try again")
 }
 
+/// The object that a read of `key` finds. A directory with nothing to list counts as one, because it is listed as a
+/// prefix, and in S3 every prefix has an object.
+pub async fn readable(bucket: &Bucket, key: Key<'_>) -> Result<Object> {
+    let parent = bucket.directory(key.parent).await?.ok_or_else(no_such_key)?.ino;
+    if let Some(object) = bucket.object_in(parent, key).await? {
+        return Ok(object);
+    }
+    let found = if key.is_directory { bucket.lookup(parent, key.name).await? } else { None };
+    let attr = found.filter(|attr| attr.kind == FileKind::Directory).ok_or_else(no_such_key)?;
+    let prefix = format!("{}{}/", key.parent, key.name);
+    let page = list::page(bucket, &Query { prefix, delimiter: "/".into(), after: String::new(), limit: 1 }).await?;
+    let record = Record { mtime: (attr.mtime.secs, attr.mtime.nanos), ..Record::default() };
+    (page.objects.is_empty() && page.prefixes.is_empty()).then_some(Object { attr, record }).ok_or_else(no_such_key)
+}
+
 impl Source {
     pub async fn open(bucket: &Bucket, key: Key<'_>) -> Result<Self> {
-        let dir = bucket.directory(key.parent).await?.ok_or_else(no_such_key)?;
         if key.is_directory || bucket.is_snapshot() {
-            let object = bucket.object_in(dir.ino, key).await?.ok_or_else(no_such_key)?;
-            return Ok(Self { bucket: bucket.clone(), object, open: None });
+            return Ok(Self { bucket: bucket.clone(), object: readable(bucket, key).await?, open: None });
         }
+        let dir = bucket.directory(key.parent).await?.ok_or_else(no_such_key)?;
         for _ in 0..ATTEMPTS {
             let found = bucket.lookup(dir.ino, key.name).await?.filter(|attr| attr.kind == FileKind::Regular);
             let ino = found.ok_or_else(no_such_key)?.ino;

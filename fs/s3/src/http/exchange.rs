@@ -8,6 +8,7 @@ use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, HOST, RANGE};
 use hyper::{HeaderMap, Method, Request, Uri};
 use s3s::HttpResponse;
 
+use crate::object::conditions::FAILED_HEADER;
 use crate::object::get::set;
 
 /// The parameters that are logged. Others may hold a signature.
@@ -60,9 +61,11 @@ impl Exchange {
     /// Adds the id to a reply, and the further fields to an error.
     pub fn label(&self, reply: &mut HttpResponse) {
         set(reply.headers_mut(), "x-amz-request-id", &self.id);
+        let condition = reply.headers_mut().remove(FAILED_HEADER);
         let body = reply.body().bytes().filter(|_| reply.status().as_u16() >= 400).unwrap_or_default();
         let Some(start) = body.strip_suffix(b"</Error>") else { return };
         let mut fields = element("Resource", self.uri.path()) + &element("RequestId", &self.id);
+        fields.extend(condition.and_then(|name| Some(element("Condition", name.to_str().ok()?))));
         if let Some(size) = text(reply.headers(), CONTENT_RANGE).and_then(|it| it.strip_prefix("bytes */")) {
             fields += &element("RangeRequested", self.range.as_deref().unwrap_or_default());
             fields += &element("ActualObjectSize", size);

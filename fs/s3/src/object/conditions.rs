@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use forebay_types::{Attr, Errno, InodeId};
 use forebay_wire::level::Level;
-use hyper::StatusCode;
+use hyper::{HeaderMap, StatusCode, header};
 use s3s::dto::{ETagCondition, Timestamp};
+use s3s::{S3Error, S3ErrorCode};
 
+use super::get::set;
 use crate::bucket::Bucket;
-use crate::error::{Error, Result, custom, refusal};
+use crate::error::{Error, Result, custom};
 use crate::files::source::no_such_key;
 use crate::key::Key;
 use crate::record::Object;
@@ -23,8 +25,17 @@ pub fn matches(condition: &ETagCondition, object: &Object) -> bool {
     condition.as_etag().is_none_or(|etags| etags.value().split(',').any(is_own))
 }
 
-pub fn failed() -> Error {
-    refusal!(PreconditionFailed, "a condition of the request does not hold for the object")
+/// Carries the name of a failed condition to where the reply's body gets its further fields.
+pub const FAILED_HEADER: &str = "x-forebay-condition";
+
+/// The refusal for a condition that does not hold. Clients tell by its header's `name` whether the key exists.
+pub fn failed(name: &str) -> Error {
+    let message = format!("the request's condition {name} does not hold for the object");
+    let (mut error, mut headers) = (S3Error::with_message(S3ErrorCode::PreconditionFailed, message), HeaderMap::new());
+    set(&mut headers, FAILED_HEADER, name);
+    set(&mut headers, header::CONTENT_TYPE, "application/xml");
+    error.set_headers(headers);
+    error.into()
 }
 
 /// The attributes that must stay as they are for `condition` to hold for an object, if the shards can see to that.
@@ -45,7 +56,7 @@ pub async fn replace_unchanged(
         match bucket.fs.replace_unchanged(&bucket.cred, (dir, name.as_bytes()), old, new).await.map_err(Error::from) {
             // A kernel reports a close only after it has returned, and nothing tells the gateway of it.
             Err(error) if error.is(Errno::Busy) => tokio::time::sleep(WRITER_PAUSE).await,
-            Err(error) if error.is(Errno::Stale) => return Err(failed()),
+            Err(error) if error.is(Errno::Stale) => return Err(failed("If-Match")),
             replaced => return replaced,
         }
     }
@@ -62,17 +73,21 @@ pub struct ReadCondition {
 }
 
 impl ReadCondition {
-    /// Returns false if the client has the object already. An ETag outranks a time, as in RFC 9110.
-    pub fn check(&self, object: &Object) -> Result<bool> {
-        let holds = match (&self.if_match, &self.if_unmodified_since) {
-            (Some(condition), _) => matches(condition, object),
-            (None, since) => since.as_ref().is_none_or(|since| object.modified() <= *since),
+    /// Returns the condition by which the client has the object already, if one does. An ETag outranks a time, as in
+    /// RFC 9110. The names of the conditions begin with `prefix`.
+    pub fn check(&self, object: &Object, prefix: &str) -> Result<Option<String>> {
+        let (holds, name) = match (&self.if_match, &self.if_unmodified_since) {
+            (Some(condition), _) => (matches(condition, object), "If-Match"),
+            (None, since) => (since.as_ref().is_none_or(|since| object.modified() <= *since), "If-Unmodified-Since"),
         };
-        let is_news = match (&self.if_none_match, &self.if_modified_since) {
-            (Some(condition), _) => !matches(condition, object),
-            (None, since) => since.as_ref().is_none_or(|since| object.modified() > *since),
+        if !holds {
+            return Err(failed(&format!("{prefix}{name}")));
+        }
+        let (is_news, name) = match (&self.if_none_match, &self.if_modified_since) {
+            (Some(condition), _) => (!matches(condition, object), "If-None-Match"),
+            (None, since) => (since.as_ref().is_none_or(|since| object.modified() > *since), "If-Modified-Since"),
         };
-        if holds { Ok(is_news) } else { Err(failed()) }
+        Ok((!is_news).then(|| format!("{prefix}{name}")))
     }
 }
 
@@ -94,9 +109,10 @@ impl WriteCondition {
 
     fn verdict(&self, present: Option<Object>) -> Result<()> {
         let Some(object) = present else { return if self.needs_object() { Err(no_such_key()) } else { Ok(()) } };
-        let holds = self.if_match.iter().all(|it| matches(it, &object))
-            && !self.if_none_match.iter().any(|it| matches(it, &object));
-        if holds { Ok(()) } else { Err(failed()) }
+        if self.if_match.iter().any(|it| !matches(it, &object)) {
+            return Err(failed("If-Match"));
+        }
+        if self.if_none_match.iter().any(|it| matches(it, &object)) { Err(failed("If-None-Match")) } else { Ok(()) }
     }
 
     /// Refuses early what would be refused in the end.

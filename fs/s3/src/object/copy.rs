@@ -36,7 +36,7 @@ pub async fn open_source(caller: &Caller, source: &CopySource, condition: &ReadC
         return Err(refusal!(NotImplemented, "the gateway does not support versions: add a bucket for a snapshot"));
     }
     let source = Source::open(&caller.open(bucket, Use::Read, &[key]).await?, Key::parse(key)?).await?;
-    if condition.check(&source.object)? { Ok(source) } else { Err(failed()) }
+    condition.check(&source.object, "x-amz-copy-source-")?.map_or(Ok(source), |name| Err(failed(&name)))
 }
 
 fn replaces(directive: Option<&str>) -> Result<bool> {

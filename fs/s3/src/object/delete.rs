@@ -27,7 +27,7 @@ pub async fn delete(bucket: &Bucket, key: &str, if_match: Option<ETagCondition>)
     };
     let present = if if_match.is_some() { bucket.object_in(dir, key).await? } else { None };
     if if_match.as_ref().zip(present.as_ref()).is_some_and(|(condition, object)| !matches(condition, object)) {
-        return Err(failed());
+        return Err(failed("If-Match"));
     }
     match (bucket.lookup(dir, key.name).await?, key.is_directory) {
         (Some(found), false) if found.kind == FileKind::Regular => {

@@ -13,7 +13,7 @@ use super::download::Download;
 use crate::bucket::Bucket;
 use crate::checksum::Checksum;
 use crate::error::{Result, custom, refusal};
-use crate::files::source::{Source, no_such_key};
+use crate::files::source::{Source, readable};
 use crate::key::Key;
 use crate::record::Object;
 
@@ -84,7 +84,7 @@ fn describe<T: Default>(object: &Object, wanted: &Wanted) -> Result<(Range<u64>,
     let _ = object.modified().format(TimestampFormat::HttpDate, &mut modified);
     set(&mut headers, header::LAST_MODIFIED, String::from_utf8_lossy(&modified));
     set(&mut headers, header::ETAG, format!("\"{}\"", object.etag()));
-    if !wanted.condition.check(object)? {
+    if wanted.condition.check(object, "")?.is_some() {
         let mut unchanged = S3Error::new(S3ErrorCode::NotModified);
         unchanged.set_headers(headers);
         return Err(unchanged.into());
@@ -161,7 +161,7 @@ pub async fn head(
     request: S3Request<dto::HeadObjectInput>,
 ) -> Result<S3Response<dto::HeadObjectOutput>> {
     let S3Request { input, headers, .. } = request;
-    let object = bucket.object(Key::parse(&input.key)?).await?.ok_or_else(no_such_key)?;
+    let object = readable(&bucket, Key::parse(&input.key)?).await?;
     Ok(describe(&object, &wanted!(input, headers))?.1)
 }
 

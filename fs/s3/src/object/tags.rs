@@ -4,13 +4,13 @@ use s3s::dto::Tag;
 
 use crate::bucket::Bucket;
 use crate::error::Result;
-use crate::files::source::no_such_key;
+use crate::files::source::{no_such_key, readable};
 use crate::key::Key;
 use crate::record::{Object, Record, check_tags};
 use crate::xml::marked;
 
 pub async fn get(bucket: &Bucket, key: &str) -> Result<Vec<Tag>> {
-    let object = bucket.object(Key::parse(key)?).await?.ok_or_else(no_such_key)?;
+    let object = readable(bucket, Key::parse(key)?).await?;
     let tag = |(key, value)| Tag { key: Some(marked(key)), value: Some(marked(value)) };
     Ok(object.record.tags.into_iter().map(tag).collect())
 }
