@@ -13,6 +13,9 @@ mod deadlines;
 #[allow(unsafe_code, reason = "mallopt configures the allocator")]
 mod heap;
 mod journal;
+#[allow(unsafe_code, reason = "the C library has no call for memory policies")]
+mod numa;
+mod plug;
 mod pool;
 mod sizing;
 
@@ -27,6 +30,8 @@ pub use buffer::{AlignedBuffer, Spares};
 pub use deadlines::Deadlines;
 pub use heap::{keep_freed_memory, limit_heaps, release_freed_memory};
 pub use journal::{Journal, Record, monotonic_ns};
+pub use numa::stop_numa_balancing;
+pub use plug::Plug;
 pub use pool::{BufferPool, PoolBuffer, PoolKeeper, PoolStats};
 pub use sizing::Sizing;
 

@@ -112,6 +112,7 @@ pub fn main() -> ExitCode {
         forebay_program::show_name();
     }
     forebay_direct::keep_freed_memory();
+    forebay_direct::stop_numa_balancing();
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(error) => {

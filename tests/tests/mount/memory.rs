@@ -46,6 +46,8 @@ fn keeps_to_the_limit(files: u32, deadline: Duration) {
         at.cluster.mount_command(node, &format!(",memory={LIMIT_MIB}MiB")).run().unwrap();
         let program = node.command("python3").args(["-c", FILES, mode, count.as_str()]).user(&User::alice());
         program.current_dir(format!("{MOUNT}/alice")).deadline(deadline).run().unwrap();
+        // NUMA balancing leaves a process alone only if it has a policy of its own.
+        node.shell(&User::root(), "! grep ' default ' /proc/$(pgrep -nx forebay-client)/numa_maps").unwrap();
         let peak = node.shell(&User::root(), "grep VmHWM /proc/$(pgrep -nx forebay-client)/status").unwrap();
         let peak_mib = peak.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap().div_ceil(1024);
         eprintln!("{files} files, mode {mode}: a peak of {peak_mib} MiB");
