@@ -53,7 +53,8 @@ fn the_example_shows_every_key_with_its_default() {
     let mut open = String::new();
     for line in EXAMPLE.lines() {
         let commented = line.strip_prefix("# ").filter(|rest| {
-            rest.split_once(" = ").is_some_and(|(key, _)| key.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'))
+            rest.split_once(" = ")
+                .is_some_and(|(key, _)| key.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_')))
         });
         open.push_str(commented.unwrap_or(line));
         open.push('\n');
@@ -285,6 +286,9 @@ fn a_gateway_setting_that_cannot_work_is_named() {
         ("[s3]\ndomain = 's3.example.org:443'".to_owned(), "without a port"),
         ("[gateways]\naddress = '10.0.0.9'".to_owned(), "eth0"),
         ("[gateways]\nhosts = ['10.0.0.9']\naddress = '10.0.0.9'\ninterface = 'e'".to_owned(), "unused address"),
+        ("[gateways]\ns3_addresses = ['10.0.0.9']".to_owned(), "one address for each"),
+        ("[gateways]\nhosts = ['10.0.0.9']\ns3_addresses = ['10.0.0.9']".to_owned(), "unused addresses"),
+        ("[gateways]\nhosts = ['10.0.0.8']\ns3_addresses = ['10.0.0.9']".to_owned(), "eth0"),
         (share("Global", "/a"), "reserves"),
         (share("a]", "/a"), "plain name"),
         (share("a", "a"), "from the filesystem's root"),

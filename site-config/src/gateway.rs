@@ -84,6 +84,12 @@ impl S3 {
         self.listen.parse().ok()
     }
 
+    /// Whether the gateway answers at `address` when its machine has that.
+    pub fn listens_at(&self, address: IpAddr) -> bool {
+        let covers = |own: IpAddr| own == address || (own.is_unspecified() && (own.is_ipv6() || address.is_ipv4()));
+        self.address().is_some_and(|own| covers(own.ip()))
+    }
+
     /// The filesystem and the directory of `new_buckets`, without slashes at their ends.
     pub fn place_of_new_buckets(&self) -> Option<(&str, &str)> {
         let place = self.new_buckets.trim_end_matches('/');
@@ -123,7 +129,7 @@ impl S3 {
     }
 }
 
-/// `[gateways]`: the machines that share the work, and the address that moves between them.
+/// `[gateways]`: the machines that share the work, and the addresses that move between them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Gateways {
@@ -131,20 +137,35 @@ pub struct Gateways {
     pub hosts: Vec<IpAddr>,
     /// The IP address that clients use; empty for none.
     pub address: String,
-    /// The network interface that carries it.
+    /// One more address for each of `hosts`, at which it serves S3, and which another takes while it is down.
+    pub s3_addresses: Vec<IpAddr>,
+    /// The network interface that carries them.
     pub interface: String,
 }
 
 impl Gateways {
     pub(crate) fn impossible(&self) -> Option<Fault> {
-        Some(match self.address.parse::<IpAddr>() {
-            _ if self.address.is_empty() && self.interface.is_empty() => return None,
-            Err(_) => ("address", "this is not an IP address", "write it as in \"10.0.0.100\""),
-            Ok(address) if self.hosts.contains(&address) => ("address", "a gateway has it", "choose an unused address"),
-            Ok(_) if !has_only(&self.interface, "._-") => {
-                ("interface", "it names no interface", "write it as in \"eth0\"")
+        let (shared, floating) = (self.address.parse::<IpAddr>().ok(), &self.s3_addresses);
+        let is_taken =
+            |(at, it): (usize, &IpAddr)| self.hosts.contains(it) || floating[..at].contains(it) || shared == Some(*it);
+        Some(match shared {
+            _ if self.address.is_empty() && floating.is_empty() && self.interface.is_empty() => return None,
+            None if floating.is_empty() || !self.address.is_empty() => {
+                ("address", "this is not an IP address", "write it as in \"10.0.0.100\"")
             }
-            Ok(_) => return None,
+            Some(address) if self.hosts.contains(&address) => {
+                ("address", "a gateway has it", "choose an unused address")
+            }
+            _ if !floating.is_empty() && floating.len() != self.hosts.len() => {
+                ("s3_addresses", "it is not as long as hosts", "give one address for each gateway")
+            }
+            // Each takes one of VRRP's 255 ids and priorities.
+            _ if floating.len() > 250 => ("s3_addresses", "it is too long", "give at most 250"),
+            _ if floating.iter().enumerate().any(is_taken) => {
+                ("s3_addresses", "one of them has another use", "choose unused addresses")
+            }
+            _ if !has_only(&self.interface, "._-") => ("interface", "it names no interface", "write it as in \"eth0\""),
+            _ => return None,
         })
     }
 }

@@ -9,17 +9,19 @@ mod merge;
 mod monitoring;
 mod shares;
 mod systemd;
+mod updatedb;
 
 use crate::schema::{SiteConfig, Socket};
 use crate::value::SlurmVersion;
 
-pub use balancers::{haproxy, keepalived};
+pub use balancers::{FAILOVER_WRAPPER, failover_wrapper, haproxy, keepalived};
 pub use containers::{apptainer, enroot, helm_values};
 pub use lua::{burst_buffer, job_submit, job_submit_module};
 pub use merge::{Change, Merged, SitePolicy, SlurmSettings, merge_slurm_conf};
 pub use monitoring::{grafana, prometheus};
 pub use shares::{exports, nfs_conf, nfs_sysctl, smb_conf};
 pub use systemd::{Unit, block_unit, gateway_units, systemd};
+pub use updatedb::{UPDATEDB_CONF, updatedb_conf};
 
 /// The first Slurm release with separate timeouts for Prolog and Epilog.
 const SEPARATE_TIMEOUTS: SlurmVersion = SlurmVersion::Release(25, 5);
@@ -48,6 +50,8 @@ Prolog={libexec}/prolog
 Epilog={libexec}/epilog
 # Slurm's default is to wait for a hook without limit.
 {timeouts}
+# A job that is still in its Prolog must not be taken for missing.
+BatchStartTimeout={prolog_s}
 # A job whose Prolog fails is requeued instead of held.
 SchedulerParameters=nohold_on_prolog_fail
 # Jobs keep gaining age priority while they wait for data. This applies to all held jobs, and disables accrue limits.

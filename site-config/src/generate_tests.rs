@@ -111,3 +111,42 @@ fn prometheus_tolerates_a_full_cache_and_scrapes_every_stager() {
         assert_eq!(files[1].1.matches(threshold).count(), 2);
     }
 }
+
+#[test]
+fn updatedb_skips_every_type_of_mount_and_keeps_the_site_s_list() {
+    let ours = "fuse.forebay fuseblk.forebay fuse.forebay-datasets";
+    for (present, expected) in [
+        ("# PRUNEFS=\"x\"\nPRUNEFS=\"NFS lustre\"\n", format!("# PRUNEFS=\"x\"\nPRUNEFS=\"NFS lustre {ours}\"\n")),
+        ("PRUNEFS = \"fuse.forebay\" # ours", format!("PRUNEFS = \"{ours}\" # ours")),
+        ("PRUNEPATHS=\"/tmp\"", format!("PRUNEFS=\"{ours}\"\nPRUNEPATHS=\"/tmp\"")),
+    ] {
+        assert_eq!([updatedb_conf(present), updatedb_conf(&expected)], [expected.as_str(); 2]);
+    }
+}
+
+#[test]
+fn haproxy_listens_in_the_family_of_the_shared_address() {
+    for (address, bind) in [("10.0.0.9", "bind :443\n"), ("fd00::9", "bind :::443 v4v6\n")] {
+        let gateways = format!("gateways = {{ hosts = ['10.0.0.1'], address = '{address}', interface = 'e' }}");
+        assert!(haproxy(&config(&format!("s3.listen = '0.0.0.0:7480'\n{gateways}"))).unwrap().contains(bind));
+    }
+}
+
+#[test]
+fn each_gateway_comes_first_for_its_own_s3_address() {
+    let gateways = "[gateways]\nhosts = ['10.0.0.1', '10.0.0.2', '10.0.0.3']\ninterface = 'e'\naddress = '10.0.0.9'\n\
+                    s3_addresses = ['10.0.1.1', '10.0.1.2', '10.0.1.3']";
+    let on = |listen: &str, own: u8| {
+        let site = config(&format!("s3.listen = '{listen}:7480'\n{gateways}"));
+        keepalived(&site, true, |address| address == std::net::IpAddr::from([10, 0, 0, own]))
+    };
+    let values = |own: u8, key: &str| -> Vec<u8> {
+        on("0.0.0.0", own).unwrap().lines().filter_map(|line| line.trim().strip_prefix(key)?.parse().ok()).collect()
+    };
+    assert_eq!([1, 2, 3].map(|own| values(own, "priority ")), [[254, 252, 253], [253, 254, 252], [252, 253, 254]]);
+    let ids = values(1, "virtual_router_id ");
+    assert_eq!((std::collections::BTreeSet::from_iter(&ids).len(), &ids), (4, &values(2, "virtual_router_id ")));
+    assert!(!on("0.0.0.0", 1).unwrap().contains("/forebay-site"), "every script is the wrapper");
+    assert!(on("0.0.0.0", 4).unwrap_err().contains("run this on each gateway"));
+    assert!(on("10.0.0.1", 1).unwrap_err().contains("[s3] listen"));
+}

@@ -57,7 +57,7 @@ enum Task {
     /// for a site's own job_submit.lua. systemd: units, each after a comment with its name. apptainer: bind lines for
     /// apptainer.conf. enroot: a file for /etc/enroot/mounts.d. prometheus: scrape settings and alert rules. grafana:
     /// a dashboard. burst_buffer and burst_buffer.conf: the two files beside slurm.conf that gate=bb needs. haproxy and
-    /// keepalived: several gateways behind one address. exports, nfs.conf and smb.conf: the shares. helm-values: values for
+    /// keepalived: several gateways behind one name. exports, nfs.conf and smb.conf: the shares. helm-values: values for
     /// the Kubernetes chart.
     Gen {
         /// What to generate.
@@ -77,6 +77,7 @@ enum Task {
     ///
     /// Everywhere: the controller, its settings, job submission and the SPANK plugin. On the controller also
     /// job_submit.lua, the stager, the storage hosts and the cold tiers. On a compute node also the hooks and the mount.
+    /// In each role also the settings of the operating system that matter to it.
     Doctor {
         #[command(flatten)]
         source: Source,
@@ -280,7 +281,8 @@ fn produce(what: Artifact, path: &Path, dir: Option<&Path>, merge: &Merge, json:
         Artifact::Prometheus => generate::prometheus(&config),
         Artifact::Haproxy => vec![("haproxy.cfg".to_owned(), generate::haproxy(&config).map_err(missing)?)],
         Artifact::Keepalived => {
-            vec![("keepalived.conf".to_owned(), generate::keepalived(&config).map_err(missing)?)]
+            let text = generate::keepalived(&config, Path::new(generate::FAILOVER_WRAPPER).exists(), bootstrap::is_own);
+            vec![("keepalived.conf".to_owned(), text.map_err(missing)?)]
         }
         Artifact::Exports | Artifact::NfsConf if !shares.iter().any(|share| share.has_nfs()) => {
             return Err(missing("no [[share]] has the protocol nfs"));

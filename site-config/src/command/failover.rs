@@ -13,10 +13,12 @@ use crate::{Share, SiteConfig};
 /// Less than the timeout that keepalived's generated settings give a check.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Copy, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Step {
     /// Exit with 1, and print the cause, if this gateway cannot serve the address.
     Check,
+    /// The same for its S3 gateway alone.
+    CheckS3,
     /// Start the NFS and SMB servers, or restart them.
     Start,
     /// Stop them. If the storage hosts do not answer, also replace the mount.
@@ -26,11 +28,12 @@ pub enum Step {
 /// Returns false if a check has failed.
 pub fn run(step: Step, file: &Path) -> anyhow::Result<bool> {
     let config = SiteConfig::load(file)?;
-    let servers = servers(&config.share);
+    let servers = if step == Step::CheckS3 { Vec::new() } else { servers(&config.share) };
     let change = |verb| systemctl(&[&[verb, "--no-block"], &servers[..]].concat()).map_err(|error| anyhow!(error));
     match step {
-        Step::Check => {
-            let Err(fault) = check(&config, &servers) else { return Ok(true) };
+        Step::Check | Step::CheckS3 => {
+            let checked = if step == Step::Check { check(&config, &servers) } else { check_s3(&config) };
+            let Err(fault) = checked else { return Ok(true) };
             forebay_program::console::message_lines(&forebay_program::console::printable(&fault));
             return Ok(false);
         }
@@ -65,9 +68,7 @@ fn check(config: &SiteConfig, servers: &[&str]) -> Result<(), String> {
     if let Some(fault) = doctor::misses_shared_address(config).filter(|_| needed.is_empty() && servers.is_empty()) {
         return Err(format!("{fault}: {}", doctor::LISTEN_ON_ALL));
     }
-    if let Some(Err(error)) = doctor::probe_s3(&config.s3) {
-        return Err(format!("the S3 gateway is not ready: {error}"));
-    }
+    check_s3(config)?;
     if !servers.is_empty() {
         check_mount(&config.node.mount)?;
         needed.extend(servers.iter().filter(|_| has_address(config)));
@@ -76,6 +77,10 @@ fn check(config: &SiteConfig, servers: &[&str]) -> Result<(), String> {
         Some(unit) => Err(format!("{unit} is not running: see `systemctl status {unit}`")),
         None => Ok(()),
     }
+}
+
+fn check_s3(config: &SiteConfig) -> Result<(), String> {
+    doctor::probe_s3(&config.s3).transpose().map(drop).map_err(|error| format!("the S3 gateway is not ready: {error}"))
 }
 
 fn has_address(config: &SiteConfig) -> bool {

@@ -161,6 +161,7 @@ impl Merger<'_> {
             }
             "Prolog" | "Epilog" => self.hook(key, wanted),
             "PrologEpilogTimeout" | "PrologTimeout" | "EpilogTimeout" => self.timeout(key, wanted),
+            "BatchStartTimeout" => Some(self.batch_start_timeout(key, wanted)),
             "JobCompType" | "JobCompLoc" => self.job_completion(key, wanted),
             _ => match current {
                 None => Some(self.change(key, wanted)),
@@ -217,13 +218,30 @@ impl Merger<'_> {
         None
     }
 
+    fn seconds(&self, key: &str) -> Option<u64> {
+        self.site.get(key)?.split(' ').next()?.parse().ok()
+    }
+
+    /// The site's limit for a hook, if it has one.
+    fn hook_timeout_s(&self, key: &str) -> Option<u64> {
+        self.seconds(key).or(self.seconds("PrologEpilogTimeout")).filter(|seconds| (1..NO_TIMEOUT_S).contains(seconds))
+    }
+
+    /// Slurm 26.11 warns if it is below the Prolog's own timeout.
+    fn batch_start_timeout(&mut self, key: &str, wanted: &str) -> String {
+        let prolog_s = self.hook_timeout_s("PrologTimeout").filter(|_| self.version >= super::SEPARATE_TIMEOUTS);
+        let least_s = prolog_s.unwrap_or(0).max(wanted.parse().unwrap_or(0));
+        match self.seconds(key) {
+            Some(seconds) if seconds >= least_s => seconds.to_string(),
+            _ => self.change(key, &least_s.to_string()),
+        }
+    }
+
     fn timeout(&mut self, key: &str, wanted: &str) -> Option<String> {
-        let shown = self.site.get(key).or(self.site.get("PrologEpilogTimeout"));
-        let current_s = shown.and_then(|text| text.split(' ').next()?.parse::<u64>().ok());
         let libexec = &self.config.paths.libexec;
         let hooks = ["Prolog", "Epilog", "PrologSlurmctld", "EpilogSlurmctld"].map(|key| self.site.all(key));
         let has_own_hooks = hooks.concat().iter().any(|hook| !std::path::Path::new(hook).starts_with(libexec));
-        match current_s.filter(|seconds| (1..NO_TIMEOUT_S).contains(seconds)) {
+        match self.hook_timeout_s(key) {
             Some(seconds) if seconds >= wanted.parse().unwrap_or(0) => Some(seconds.to_string()),
             // A new limit could kill the site's own hooks, and Slurm would then drain the node.
             None if has_own_hooks => {

@@ -56,6 +56,11 @@ fn timeouts_only_grow() {
     }
     let (_, lines) = merge("PrologEpilogTimeout = 90\n", SlurmVersion::Release(25, 5));
     assert_eq!((lines.get("PrologTimeout"), lines.get("EpilogTimeout")), (Some("90"), Some("120")));
+    for (site, expected) in
+        [("BatchStartTimeout = 10 sec", "60"), ("BatchStartTimeout=300", "300"), ("PrologTimeout=90", "90")]
+    {
+        assert_eq!(merge(site, SlurmVersion::Release(26, 11)).1.get("BatchStartTimeout"), Some(expected));
+    }
 }
 
 #[test]

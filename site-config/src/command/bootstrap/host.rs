@@ -1,11 +1,13 @@
 //! The steps on this machine: its drives, and its systemd units.
 
 use std::collections::BTreeMap;
+use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use forebay_types::device::{NOT_BLANK_REMEDY, is_blank};
 
 use super::{Run, warn_unapplied};
 use crate::command::install::change::Change;
@@ -23,15 +25,26 @@ fn is_plain(word: &str) -> bool {
 }
 
 /// Whether a block device is a whole disk that has no partition, and that is neither mounted nor part of a volume.
-fn is_free_disk(device: &Path) -> bool {
-    use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-    let Ok(number) = device.metadata().map(|found| found.rdev()) else { return false };
+/// Fails for such a disk if `forebayd` would refuse it.
+fn is_free_disk(device: &Path) -> anyhow::Result<bool> {
+    use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+    let number = device.metadata()?.rdev();
     let sysfs =
         PathBuf::from(format!("/sys/dev/block/{}:{}", nix::sys::stat::major(number), nix::sys::stat::minor(number)));
     let below = std::fs::read_dir(&sysfs).into_iter().flatten().flatten().map(|entry| entry.path());
     let has_partition = below.chain([sysfs]).any(|dir| dir.join("partition").exists());
     let claimed = std::fs::OpenOptions::new().read(true).custom_flags(nix::libc::O_EXCL).open(device);
-    !has_partition && !claimed.is_err_and(|error| error.kind() == std::io::ErrorKind::ResourceBusy)
+    if has_partition || claimed.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::ResourceBusy) {
+        return Ok(false);
+    }
+    let mut disk = claimed?;
+    let size_bytes = disk.seek(SeekFrom::End(0))?;
+    let read = |at: u64, len: usize| {
+        let mut part = vec![0; len];
+        disk.read_exact_at(&mut part, at).map(|()| part)
+    };
+    ensure!(is_blank(size_bytes, read)?, "it is not empty: {NOT_BLANK_REMEDY}");
+    Ok(true)
 }
 
 /// Returns the values of `--drive`: the free disks that a pattern matches, or one new file with its size.
@@ -39,7 +52,7 @@ pub fn find_drives(pattern: &Path) -> anyhow::Result<Vec<String>> {
     drives_among(pattern, is_free_disk)
 }
 
-fn drives_among(pattern: &Path, is_free: fn(&Path) -> bool) -> anyhow::Result<Vec<String>> {
+fn drives_among(pattern: &Path, is_free: fn(&Path) -> anyhow::Result<bool>) -> anyhow::Result<Vec<String>> {
     let has_size =
         |text: &&str| text.rsplit_once(':').is_some_and(|(_, size)| forebay_directive::parse_size_bytes(size).is_ok());
     if let Some(file) = pattern.to_str().filter(has_size).filter(|text| text.starts_with('/') && is_plain(text)) {
@@ -65,10 +78,15 @@ fn drives_among(pattern: &Path, is_free: fn(&Path) -> bool) -> anyhow::Result<Ve
             real.metadata()?.file_type().is_block_device(),
             "--drives: {shown} is no block device: narrow the pattern"
         );
-        if is_free(&real)
-            || options.split_whitespace().any(|word| Path::new(word).canonicalize().is_ok_and(|it| it == real))
-        {
-            drives.entry(real).or_insert(shown.to_string());
+        let is_it = |word: &&str| Path::new(word).canonicalize().is_ok_and(|it| it == real);
+        if let Some(earlier) = options.split_whitespace().find(is_it) {
+            drives.insert(real, earlier.to_owned());
+        } else if is_free(&real).with_context(|| format!("--drives: {shown}"))? {
+            let (new, name) = (shown.to_string(), drives.entry(real).or_insert(shown.to_string()));
+            // All namespaces of an NVMe drive compete for the name without a namespace's number.
+            if new.starts_with(&format!("{name}_")) {
+                *name = new;
+            }
         }
     }
     ensure!(
@@ -125,6 +143,10 @@ impl Run<'_> {
     }
 
     pub(super) fn start_mount(&mut self) -> anyhow::Result<()> {
+        if let Some(change) = Change::of_updatedb(Path::new("/"))? {
+            change.apply()?;
+            self.changed(format_args!("changed {}", generate::UPDATEDB_CONF))?;
+        }
         let units = generate::systemd(&self.config, "");
         let unit = units.iter().find(|unit| unit.name.ends_with(".mount")).context("there is no mount unit")?;
         self.create(&Path::new(UNITS).join(&unit.name), &unit.content)?;

@@ -13,9 +13,21 @@ fn a_device_with_two_names_is_one_drive_and_a_file_is_none() {
     }
     std::fs::write(dir.path().join("notes"), "text").unwrap();
     let pattern = dir.path().join("nvme-*");
-    assert_eq!(drives_among(&pattern, |_| true).unwrap(), [dir.path().join("nvme-A").to_str().unwrap()]);
-    assert!(drives_among(&pattern, |_| false).unwrap_err().to_string().contains("but partitions and disks in use"));
+    assert_eq!(drives_among(&pattern, |_| Ok(true)).unwrap(), [dir.path().join("nvme-A_1").to_str().unwrap()]);
+    assert!(drives_among(&pattern, |_| Ok(false)).unwrap_err().to_string().contains("but partitions and disks in use"));
     assert!(
-        drives_among(&dir.path().join("n*"), |_| true).unwrap_err().to_string().contains("notes is no block device")
+        drives_among(&dir.path().join("n*"), |_| Ok(true))
+            .unwrap_err()
+            .to_string()
+            .contains("notes is no block device")
     );
+}
+
+#[test]
+fn a_disk_with_data_is_refused_before_it_is_listed() {
+    let disk = tempfile::NamedTempFile::new().unwrap();
+    disk.as_file().set_len(4 << 20).unwrap();
+    assert!(is_free_disk(disk.path()).unwrap());
+    std::os::unix::fs::FileExt::write_all_at(disk.as_file(), b"XFSB", 0).unwrap();
+    assert!(is_free_disk(disk.path()).unwrap_err().to_string().contains("is not empty"));
 }

@@ -5,7 +5,7 @@
 mod cluster;
 mod host;
 
-use std::net::{ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -85,14 +85,21 @@ fn warn_unapplied(flag: &str, reason: impl std::fmt::Display) {
     forebay_program::console::message(format_args!("warning: {flag} is not applied: {reason}"));
 }
 
-/// Whether an address is one of this machine's. Binding sends nothing.
-fn is_own(peer: &str) -> bool {
-    peer.to_socket_addrs().is_ok_and(|mut all| all.any(|address| UdpSocket::bind((address.ip(), 0)).is_ok()))
+/// Whether an interface of this machine has an address. Binding it would prove nothing under `ip_nonlocal_bind`, which
+/// gateways often have.
+pub fn is_own(address: IpAddr) -> bool {
+    let mut own = nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|interface| interface.address);
+    address.is_loopback()
+        || own.any(|it| match address {
+            IpAddr::V4(wanted) => it.as_sockaddr_in().is_some_and(|it| it.ip() == wanted),
+            IpAddr::V6(wanted) => it.as_sockaddr_in6().is_some_and(|it| it.ip() == wanted),
+        })
 }
 
 pub fn run(given: &Arguments) -> anyhow::Result<()> {
     let peers: Vec<String> = given.peers.iter().map(|peer| init::with_port(peer.trim())).collect();
-    let own: Vec<&String> = peers.iter().filter(|peer| is_own(peer)).collect();
+    let is_here = |peer: &&String| peer.to_socket_addrs().is_ok_and(|mut all| all.any(|it| is_own(it.ip())));
+    let own: Vec<&String> = peers.iter().filter(is_here).collect();
     ensure!(own.len() == 1, "--peers has {} addresses of this machine: list each storage host once", own.len());
     let (ec, needed) = (given.ec, given.ec.width().max(2 * usize::from(given.ec.parity) + 1));
     ensure!(peers.len() >= needed, "--ec {ec} needs {needed} peers: list more, or choose a smaller code");

@@ -75,8 +75,8 @@ pub fn probe_s3(s3: &S3) -> Option<Result<SocketAddr, String>> {
 /// Returns the fault if the S3 gateway does not listen on the address that keepalived moves.
 pub fn misses_shared_address(site: &SiteConfig) -> Option<String> {
     let (own, shared) = (site.s3.address()?, site.gateways.address.parse::<IpAddr>().ok()?);
-    let is_covered = own.ip() == shared || (own.ip().is_unspecified() && (own.is_ipv6() || shared.is_ipv4()));
-    (!is_covered).then(|| format!("the S3 gateway listens on {own}, and so not on the shared address {shared}"))
+    (!site.s3.listens_at(shared))
+        .then(|| format!("the S3 gateway listens on {own}, and so not on the shared address {shared}"))
 }
 
 fn check_s3(s3: &S3, report: &mut Report) {

@@ -5,6 +5,7 @@
 mod block;
 mod gateway;
 mod kubernetes;
+mod machine;
 mod scheduler;
 mod services;
 
@@ -34,6 +35,8 @@ pub enum Role {
     Gateway,
     /// Runs pods with Forebay volumes. It needs no Slurm.
     Kubernetes,
+    /// Runs forebayd. It needs no Slurm.
+    Storage,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
@@ -106,10 +109,13 @@ pub fn examine(config: &SiteConfig, file: &Path, roles: Vec<Role>) -> Report {
     if report.roles.contains(&Role::Kubernetes) {
         kubernetes::check(config, &mut report);
     }
-    if !report.roles.is_empty() && report.roles.iter().all(|role| matches!(role, Role::Gateway | Role::Kubernetes)) {
+    let needs_no_slurm = |role: &Role| matches!(role, Role::Gateway | Role::Kubernetes | Role::Storage);
+    let has_slurm = report.roles.is_empty() || !report.roles.iter().all(needs_no_slurm);
+    let nodes = if has_slurm { scheduler::check(config, &mut report) } else { 0 };
+    machine::check(config, Path::new("/"), nodes, &mut report);
+    if !has_slurm {
         return report;
     }
-    scheduler::check(config, &mut report);
     let (is_controller, is_node) = (report.roles.contains(&Role::Controller), report.roles.contains(&Role::Node));
     if is_node {
         check_hook(config, "prolog", &mut report);

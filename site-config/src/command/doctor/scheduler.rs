@@ -7,14 +7,15 @@ use crate::command::{program, slurm};
 use crate::generate::{self, SitePolicy, SlurmSettings};
 use crate::{SiteConfig, SlurmVersion};
 
-/// Runs the checks, and fills in the report's roles if it has none.
-pub fn check(config: &SiteConfig, report: &mut Report) {
+/// Runs the checks, and fills in the report's roles if it has none. Returns the number of Slurm's nodes.
+pub fn check(config: &SiteConfig, report: &mut Report) -> usize {
     let settings = match slurm::running_settings(config) {
         Ok(settings) => settings,
         Err(error) => {
             let remedy = "start slurmctld and munge, or correct [slurm] scontrol and conf in site.toml; \
                           --role runs this host's other checks without Slurm";
-            return report.fail("controller", format!("scontrol show config failed: {error}"), remedy);
+            report.fail("controller", format!("scontrol show config failed: {error}"), remedy);
+            return 0;
         }
     };
     let nodes = program::run(slurm::command(config, "scontrol").args(["--oneliner", "show", "nodes"]));
@@ -34,10 +35,11 @@ pub fn check(config: &SiteConfig, report: &mut Report) {
             check_include(conf, report);
         }
     }
-    match nodes {
-        Ok(nodes) => check_nodes(&nodes, report),
+    match &nodes {
+        Ok(nodes) => check_nodes(nodes, report),
         Err(error) => report.fail("nodes", format!("scontrol show nodes failed: {error}"), "see slurmctld's log"),
     }
+    nodes.map_or(0, |nodes| nodes.lines().count())
 }
 
 /// Returns a one-word field of a line of `scontrol --oneliner`.

@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use forebay_program::draft::Draft;
 
 use crate::command::slurm::below;
+use crate::generate;
 
 /// Of the added lines of a file, this many are shown. Removed lines are all shown.
 const SHOWN_LINES: usize = 40;
@@ -48,6 +49,12 @@ impl Change {
         }
     }
 
+    /// Returns the change that keeps `updatedb` out of Forebay, if the image has that program and needs the change.
+    pub fn of_updatedb(root: &Path) -> anyhow::Result<Option<Self>> {
+        let path = Path::new(generate::UPDATEDB_CONF);
+        read(root, path)?.map_or(Ok(None), |text| Self::of(root, path, generate::updatedb_conf(&text)))
+    }
+
     /// Returns a heading, then the lines that go and the lines that come.
     pub fn describe(&self) -> String {
         let mut text = format!("{} {}\n", if self.old.is_some() { "change" } else { "create" }, self.path.display());
@@ -78,7 +85,8 @@ impl Change {
 
     fn replace(&self, target: &Path, content: &str) -> io::Result<()> {
         // Every user's `sbatch` reads Slurm's files, whatever root's umask is.
-        Draft::new(target, content.as_bytes())?.like(&self.path, 0o644)?.commit()
+        let mode = if content.starts_with("#!") { 0o755 } else { 0o644 };
+        Draft::new(target, content.as_bytes())?.like(&self.path, mode)?.commit()
     }
 }
 

@@ -64,6 +64,11 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     plan.units(&arguments.role, &site)?;
     if arguments.role.contains(&Role::Gateway) {
         plan.shares()?;
+        plan.failover_wrapper()?;
+    }
+    // Any of them may mount the filesystem.
+    if arguments.role.iter().any(|role| matches!(role, Role::Node | Role::Login | Role::Gateway)) {
+        plan.changes.extend(Change::of_updatedb(&root)?);
     }
     if arguments.role.contains(&Role::Controller) {
         plan.slurm_conf(if arguments.keep_policy { SitePolicy::Keep } else { SitePolicy::Extend })?;
@@ -187,6 +192,14 @@ impl Plan<'_> {
             self.put(Path::new(samba), generate::smb_conf(config, shares), Some(restart))?;
         }
         Ok(())
+    }
+
+    fn failover_wrapper(&mut self) -> anyhow::Result<()> {
+        if self.config.gateways.interface.is_empty() || !below(self.root, Path::new("/etc/selinux/config")).exists() {
+            return Ok(());
+        }
+        let step = "restorecon -R /usr/libexec/keepalived, then generate keepalived.conf again".to_owned();
+        self.put(Path::new(generate::FAILOVER_WRAPPER), generate::failover_wrapper(self.config), Some(step))
     }
 
     fn slurm_conf(&mut self, policy: SitePolicy) -> anyhow::Result<()> {
