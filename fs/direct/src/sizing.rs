@@ -29,6 +29,8 @@ pub struct Sizing {
     pub leases_per_shard: usize,
     /// Block cache of a host's store: 1/64 of memory, but only 16 MiB per core, and at least 64 MiB.
     pub block_cache_bytes: u64,
+    /// Cached checksums of each of a host's drives: 1/256 of memory.
+    pub checksum_cache_bytes: u64,
     /// Threads that flush and compact a host's store: one per eight cores, 2 to 12.
     pub store_jobs: usize,
 }
@@ -47,6 +49,7 @@ impl Sizing {
             metadata_threads: (cores / 4).clamp(1, 16),
             leases_per_shard: (memory_bytes >> 14).clamp(1 << 19, 1 << 24) as usize,
             block_cache_bytes: (memory_bytes / 64).min(cores as u64 * 16 * MIB).max(64 * MIB),
+            checksum_cache_bytes: memory_bytes / 256,
             store_jobs: (cores / 8).clamp(2, 12),
         }
     }

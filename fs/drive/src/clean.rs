@@ -67,7 +67,7 @@ impl DriveCore {
         let all = (0..layout.segments).map(|number| (number, &self.space.segments[number as usize]));
         let worthy = all.filter(|(_, segment)| can_go(segment) && self.space.to_win(segment) >= worth);
         let (victim, dead_bytes) = self.cheapest(worthy.collect())?;
-        let keys: BTreeSet<ChunkKey> = self.space.segments[victim as usize].keys.iter().copied().collect();
+        let keys: BTreeSet<ChunkKey> = self.space.segments[victim as usize].keys.iter().collect();
         let live = |key: &ChunkKey| self.index.live.get(key).filter(|entry| entry.segment == victim);
         let moves = keys.iter().filter_map(|key| Some((*key, live(key)?.sequence))).collect();
         let tombstones = self.index.dead.iter().filter_map(|(key, dead)| match dead.tombstone {
@@ -113,7 +113,7 @@ impl DriveCore {
             let Some((key, sequence)) = cleaning.queue.pop() else {
                 return;
             };
-            let entry = self.index.live.get(&key).copied().filter(|entry| entry.sequence == sequence);
+            let entry = self.index.live.get(&key).filter(|entry| entry.sequence == sequence);
             if let Some(entry) = entry.filter(|_| !self.issued.contains_key(&key)) {
                 cleaning.in_flight += 1;
                 self.read(key, &entry, Purpose::Move, effects);
@@ -156,7 +156,7 @@ impl DriveCore {
         if self.failed || self.issued.contains_key(&key) {
             return;
         }
-        let Some(old) = self.index.live.get(&key).copied().filter(|entry| entry.sequence == from) else {
+        let Some(old) = self.index.live.get(&key).filter(|entry| entry.sequence == from) else {
             return;
         };
         let bytes = old.record_bytes() as u32;

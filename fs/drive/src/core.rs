@@ -1,7 +1,6 @@
 //! The drive's state machine: inputs, effects, and the decisions between them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::ops::Bound;
 
 use bytes::Bytes;
 use forebay_types::{Epoch, Geometry, PgId, Uuid, limits};
@@ -290,7 +289,7 @@ impl DriveCore {
 
     /// Returns the metadata of a durable chunk.
     pub fn info(&self, key: ChunkKey) -> Option<ChunkInfo> {
-        self.index.live.get(&key).map(info)
+        self.index.live.get(&key).as_ref().map(info)
     }
 
     /// Whether a chunk was found corrupt and has not been rewritten since.
@@ -301,9 +300,8 @@ impl DriveCore {
     /// Returns up to `limit` live chunks after `after` in key order, and whether that is the end. With `intact`, skips
     /// corrupt chunks.
     pub fn list(&self, after: Option<ChunkKey>, limit: usize, intact: bool) -> (Vec<ChunkKey>, bool) {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let chunks = self.index.live.range((from, Bound::Unbounded));
-        let mut keys = chunks.filter(|(_, entry)| !(intact && entry.corrupt)).map(|(key, _)| *key);
+        let chunks = self.index.live.after(after);
+        let mut keys = chunks.filter(|(_, entry)| !(intact && entry.corrupt)).map(|(key, _)| key);
         let page = keys.by_ref().take(limit).collect();
         (page, keys.next().is_none())
     }
@@ -460,7 +458,7 @@ impl DriveCore {
         keys.retain(|key| match self.issued.get(key) {
             Some(Issued::Put { .. }) => true,
             Some(Issued::Deleted { .. }) => false,
-            None => self.index.live.contains_key(key),
+            None => self.index.live.get(key).is_some(),
         });
         for some in keys.chunks(TOMBSTONES_MAX) {
             let place = self.space.place(Stream::Tombstones, Origin::Cleaner, BLOCK as u32, Privilege::Relief);

@@ -1,5 +1,7 @@
 //! Group commit: applies state changes when the flush that covers their writes completes.
 
+use std::collections::BTreeMap;
+
 use crate::core::{Done, DriveCore, Effect, Issued, OpNumber, Pending, Refusal};
 use crate::index::{ChunkKey, Entry};
 use crate::record::Tombstone;
@@ -143,7 +145,7 @@ impl DriveCore {
     fn bury(&mut self, sequence: u64, segment: u32, entries: Vec<Tombstone>, effects: &mut Vec<Effect>) {
         for Tombstone { key, bound } in entries {
             self.forget_issued(key, sequence);
-            if let Some(old) = self.index.live.get(&key).copied().filter(|old| old.sequence < bound) {
+            if let Some(old) = self.index.live.get(&key).filter(|old| old.sequence < bound) {
                 self.index.live.remove(&key);
                 self.die(key, &old, effects);
             }
@@ -175,7 +177,7 @@ impl DriveCore {
         } else {
             self.make_free(segment);
         }
-        for key in old.keys {
+        for key in old.keys.iter() {
             let Some(dead) = self.index.dead.get_mut(&key) else {
                 continue;
             };
@@ -204,7 +206,10 @@ impl DriveCore {
     pub fn check_invariants(&self) {
         let mut live = vec![(0u32, 0u64); self.space.segments.len()];
         let mut tombstones = vec![0u32; self.space.segments.len()];
-        for entry in self.index.live.values() {
+        let (mut group_bytes, mut damaged) = (BTreeMap::new(), 0);
+        for ((stripe, _), entry) in self.index.live.after(None) {
+            *group_bytes.entry(stripe.pg()).or_insert(0) += u64::from(entry.payload_bytes);
+            damaged += u64::from(entry.corrupt);
             let (count, bytes) = &mut live[entry.segment as usize];
             *count += 1;
             *bytes += entry.record_bytes();
@@ -227,9 +232,8 @@ impl DriveCore {
                 );
             }
         }
-        assert_eq!(self.group_bytes, self.index.group_bytes(), "live bytes by group");
+        assert_eq!(self.group_bytes, group_bytes, "live bytes by group");
         assert_eq!(self.stats.live_bytes, self.group_bytes.values().sum(), "live bytes");
-        let damaged = self.index.live.values().filter(|entry| entry.corrupt).count() as u64;
         assert_eq!(self.stats.damaged_chunks, damaged, "damaged chunks");
         assert!(self.durable <= self.written && self.written <= self.last, "durable, written, issued in order");
         let free = self.space.segments.iter().filter(|segment| segment.state == State::Free).count();

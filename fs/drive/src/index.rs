@@ -1,9 +1,13 @@
 //! The in-memory index of live chunks, and of dead records that are still on the device.
 
+mod live;
+mod table;
+
 use std::collections::{BTreeMap, HashMap};
 
 use forebay_types::{Epoch, Geometry, PgId, StripeId};
 
+pub(crate) use self::live::{KeyList, LiveChunks};
 use crate::record::BLOCK;
 
 /// A chunk's key: its stripe and its index in the stripe.
@@ -41,7 +45,7 @@ pub(crate) struct Dead {
 
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Index {
-    pub(crate) live: BTreeMap<ChunkKey, Entry>,
+    pub(crate) live: LiveChunks,
     pub(crate) dead: HashMap<ChunkKey, Dead>,
 }
 
@@ -49,7 +53,7 @@ impl Index {
     /// Recomputes the live payload bytes of each placement group.
     pub(crate) fn group_bytes(&self) -> BTreeMap<PgId, u64> {
         let mut bytes = BTreeMap::new();
-        for ((stripe, _), entry) in &self.live {
+        for ((stripe, _), entry) in self.live.after(None) {
             *bytes.entry(stripe.pg()).or_default() += u64::from(entry.payload_bytes);
         }
         bytes

@@ -20,11 +20,11 @@ impl DriveCore {
     pub fn locate(&self, key: ChunkKey) -> Option<ChunkPlace> {
         let entry = self.index.live.get(&key).filter(|entry| !entry.corrupt)?;
         let device_offset = self.layout().segment_offset(entry.segment) + u64::from(entry.offset);
-        Some(ChunkPlace { sequence: entry.sequence, device_offset, info: info(entry) })
+        Some(ChunkPlace { sequence: entry.sequence, device_offset, info: info(&entry) })
     }
 
     pub(crate) fn get(&mut self, op: OpNumber, key: ChunkKey, effects: &mut Vec<Effect>) {
-        match self.index.live.get(&key).copied() {
+        match self.index.live.get(&key) {
             None => effects.push(Effect::Done(op, Err(Refusal::NotFound))),
             Some(entry) => self.read(key, &entry, Purpose::Get(op), effects),
         }
@@ -43,10 +43,11 @@ impl DriveCore {
             return;
         };
         self.space.get(segment).readers -= 1;
-        if let (ReadOutcome::Corrupt, Some(entry)) = (&outcome, self.index.live.get_mut(&key))
+        if let (ReadOutcome::Corrupt, Some(entry)) = (&outcome, self.index.live.get(&key))
             && entry.sequence == sequence
-            && !std::mem::replace(&mut entry.corrupt, true)
+            && !entry.corrupt
         {
+            self.index.live.insert(key, Entry { corrupt: true, ..entry });
             self.stats.corrupt_chunks += 1;
             self.stats.damaged_chunks += 1;
             self.space.get(segment).immovable = true;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use forebay_types::Uuid;
 
 use crate::core::{CoreStats, DriveCore, Effect, Pending};
-use crate::index::{ChunkKey, Index};
+use crate::index::{ChunkKey, Entry, Index, KeyList, LiveChunks};
 use crate::layout::Layout;
 use crate::record::{BLOCK, Record, RecordKind, SegmentHeader, SegmentUse, Stream};
 use crate::row::{Entries, Tail, is_full};
@@ -207,6 +207,7 @@ fn sequence_of(item: &Item) -> u64 {
 /// Builds the index. A key's newest record is live unless a tombstone is newer.
 fn fill(scanned: &mut [ScannedSegment], index: &mut Index, space: &mut Space) {
     let (mut tombstones, layout) = (HashMap::new(), space.layout);
+    let mut chunks = Vec::with_capacity(scanned.iter().map(|segment| segment.items.len()).sum());
     for segment in scanned.iter_mut() {
         let target = space.get(segment.segment);
         let ScannedSegment { generation, end, tail, stream, was_full, .. } = *segment;
@@ -216,25 +217,29 @@ fn fill(scanned: &mut [ScannedSegment], index: &mut Index, space: &mut Space) {
         for item in std::mem::take(&mut segment.items) {
             if let Item::Record { found, .. } = item {
                 target.note(&found, tail);
-                collect(found, segment.segment, index, &mut tombstones, &mut target.keys);
+                collect(found, segment.segment, &mut chunks, &mut tombstones, &mut target.keys);
             }
         }
     }
-    for (key, (holder, bound)) in tombstones {
-        if index.live.get(&key).is_some_and(|entry| entry.sequence < bound)
-            && let Some(killed) = index.live.remove(&key)
-        {
-            index.dead.entry(key).or_default().copies.push(killed.segment);
+    chunks.sort_unstable_by_key(|(key, entry)| (*key, entry.sequence, entry.segment));
+    let live = chunks.chunk_by(|one, next| one.0 == next.0).filter_map(|copies| {
+        let &(key, newest) = copies.last()?;
+        let is_live = tombstones.get(&key).is_none_or(|(_, bound)| newest.sequence >= *bound);
+        for (_, dead) in &copies[..copies.len() - usize::from(is_live)] {
+            index.dead.entry(key).or_default().copies.push(dead.segment);
         }
+        is_live.then_some((key, newest))
+    });
+    index.live = LiveChunks::of_sorted(live.inspect(|(_, entry)| {
+        let segment = space.get(entry.segment);
+        segment.live += 1;
+        segment.live_bytes += entry.record_bytes();
+    }));
+    for (key, (holder, bound)) in tombstones {
         if let Some(dead) = index.dead.get_mut(&key) {
             dead.tombstone = Some((holder, bound));
             space.get(holder).tombstones += 1;
         }
-    }
-    for entry in index.live.values() {
-        let segment = space.get(entry.segment);
-        segment.live += 1;
-        segment.live_bytes += entry.record_bytes();
     }
     reopen(scanned, space);
 }
@@ -242,18 +247,14 @@ fn fill(scanned: &mut [ScannedSegment], index: &mut Index, space: &mut Space) {
 fn collect(
     found: ScannedRecord,
     segment: u32,
-    index: &mut Index,
+    chunks: &mut Vec<(ChunkKey, Entry)>,
     tombstones: &mut HashMap<ChunkKey, (u32, u64)>,
-    keys: &mut Vec<ChunkKey>,
+    keys: &mut KeyList,
 ) {
     match found.what {
         RecordSummary::Chunk(key, entry) => {
             keys.push(key);
-            let newest = index.live.entry(key).or_insert(entry);
-            if newest.sequence != entry.sequence {
-                let older = if newest.sequence < entry.sequence { std::mem::replace(newest, entry) } else { entry };
-                index.dead.entry(key).or_default().copies.push(older.segment);
-            }
+            chunks.push((key, entry));
         }
         RecordSummary::Tombstones(entries) => {
             for entry in entries {

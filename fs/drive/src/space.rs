@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use forebay_types::{LifetimeClass, ShardId};
 
-use crate::index::ChunkKey;
+use crate::index::KeyList;
 use crate::layout::{Layout, RECORD_MAX_BYTES};
 use crate::record::{BLOCK, SEGMENT_HEAD_BYTES, Stream, TOMBSTONES_MAX};
 use crate::row::{Entries, Tail};
@@ -20,7 +20,7 @@ const RESERVE_OTHERS: usize = 1;
 
 /// Each class gets one open segment per this many segments, because an open segment is half empty on average.
 const SEGMENTS_A_LANE: usize = 32;
-/// Maximum number of open segments for new chunks of one class; equal to the default number of shards.
+/// Maximum number of open segments for new chunks of one class.
 const LANES_MAX: usize = 64;
 
 /// A chunk's source, which predicts the chunks that it will be deleted with.
@@ -72,7 +72,7 @@ pub(crate) struct Segment {
     /// Holds a chunk that the cleaner cannot read.
     pub(crate) immovable: bool,
     /// The key of every durable chunk record in it, dead or alive.
-    pub(crate) keys: Vec<ChunkKey>,
+    pub(crate) keys: KeyList,
     /// Its last record, and that one's sequence.
     pub(crate) tail: Tail,
     pub(crate) last: u64,
@@ -91,7 +91,7 @@ impl Segment {
         unapplied: 0,
         readers: 0,
         immovable: false,
-        keys: Vec::new(),
+        keys: KeyList::EMPTY,
         tail: Tail { offset: 0, crc: 0 },
         last: 0,
         entries: None,

@@ -110,7 +110,8 @@ pub(crate) fn same_with_rows(medium: &[u8], rows: &Rows) {
     let start = |rows: Option<&Rows>| recover(medium, rows).0.start(1 << 20, &mut Vec::new());
     let ((with, report), (without, full_report)) = (start(Some(rows)), start(None));
     assert_eq!(report, full_report);
-    assert_eq!((&with.index.live, &with.index.dead), (&without.index.live, &without.index.dead));
+    assert_eq!(Vec::from_iter(with.index.live.after(None)), Vec::from_iter(without.index.live.after(None)));
+    assert_eq!(with.index.dead, without.index.dead);
     for (number, (one, other)) in with.space.segments.iter().zip(&without.space.segments).enumerate() {
         // A segment that a stale row calls full is sealed instead of reopened.
         let state = |segment: &Segment| match segment.state {
@@ -119,7 +120,11 @@ pub(crate) fn same_with_rows(medium: &[u8], rows: &Rows) {
         };
         let books = |segment: &Segment| (segment.generation, segment.end, segment.live, segment.live_bytes);
         assert_eq!((state(one), books(one)), (state(other), books(other)), "segment {number}");
-        assert_eq!((one.tombstones, &one.keys), (other.tombstones, &other.keys), "segment {number}");
+        assert_eq!(
+            (one.tombstones, Vec::from_iter(one.keys.iter())),
+            (other.tombstones, Vec::from_iter(other.keys.iter())),
+            "segment {number}"
+        );
     }
 }
 

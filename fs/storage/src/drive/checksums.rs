@@ -6,10 +6,13 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use forebay_direct::Sizing;
 use rustc_hash::FxHashMap;
 
-/// Maximum number of tables per drive. They take about 11 MiB and cover up to 8 GiB of chunks.
-const TABLES_MAX: usize = 32_768;
+/// The tables that a drive keeps however little memory there is. They cover up to 8 GiB of chunks.
+const LEAST_TABLES: usize = 32_768;
+/// The memory that the table of a full chunk takes.
+const TABLE_BYTES: u64 = 352;
 
 /// The CRC32C of each block, by record. The oldest table is evicted first.
 #[derive(Default)]
@@ -17,6 +20,8 @@ pub(super) struct ChecksumCache {
     tables: FxHashMap<u64, Vec<u32>>,
     /// Sequence numbers, oldest first. May include some that were removed since.
     order: VecDeque<u64>,
+    /// The tables that fit into the drive's share of memory, once it has [`LEAST_TABLES`].
+    most: Option<usize>,
 }
 
 impl ChecksumCache {
@@ -30,7 +35,8 @@ impl ChecksumCache {
         if self.tables.insert(sequence, table).is_some() {
             return;
         }
-        if self.order.len() == TABLES_MAX
+        if self.order.len() >= LEAST_TABLES
+            && self.order.len() >= *self.most.get_or_insert_with(|| tables_within(&Sizing::of_this_machine()))
             && let Some(oldest) = self.order.pop_front()
         {
             self.tables.remove(&oldest);
@@ -41,6 +47,10 @@ impl ChecksumCache {
     pub(super) fn forget(&mut self, sequence: u64) {
         self.tables.remove(&sequence);
     }
+}
+
+fn tables_within(sizing: &Sizing) -> usize {
+    (sizing.checksum_cache_bytes / TABLE_BYTES) as usize
 }
 
 #[cfg(test)]
