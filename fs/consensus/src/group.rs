@@ -1,6 +1,7 @@
 //! One replica of a Raft group. [`Group`] wraps the `raft` crate's node; the crate documentation shows how to drive it.
 
 mod forgotten;
+mod idle;
 mod restart;
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use forebay_wire::raft::{Members, MembersChange, RaftBody, RaftMessage};
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, Ready, SnapshotStatus, StateRole};
 
+pub use self::idle::IDLE_CONFIRM_TICKS;
 use self::restart::Restart;
 use crate::FIRST;
 use crate::codec;
@@ -127,6 +129,7 @@ pub struct Group<K: Kv> {
     gathered_bytes: usize,
     /// Whether a tick has passed since the oldest entry in `gathered` was committed.
     due: bool,
+    idleness: idle::Idleness,
 }
 
 impl<K: Kv> Group<K> {
@@ -209,6 +212,7 @@ impl<K: Kv> Group<K> {
             gathered: Vec::new(),
             gathered_bytes: 0,
             due: false,
+            idleness: idle::Idleness::default(),
         })
     }
 
@@ -286,7 +290,7 @@ impl<K: Kv> Group<K> {
         self.quiet = self.quiet.saturating_sub(1);
         self.ticks = self.ticks.wrapping_add(1);
         if self.raw.store().is_whole() {
-            self.raw.tick();
+            self.tick_node();
         }
         self.abort_transfer();
         self.draw(rng);

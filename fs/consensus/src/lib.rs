@@ -37,7 +37,7 @@ mod stored_log;
 
 use forebay_types::LogPosition;
 
-pub use group::{Committed, CommittedData, ELECTION_TICKS, Group, Outcome, RaftStatus, Refused};
+pub use group::{Committed, CommittedData, ELECTION_TICKS, Group, IDLE_CONFIRM_TICKS, Outcome, RaftStatus, Refused};
 pub use log::ConsensusError;
 pub use members::{decode_members, encode_members, next_change};
 pub use read_lease::{CONFIRM_TIMEOUT_NS, Leadership, MIN_TICK_NS, READ_LEASE_NS, ReadPermit};

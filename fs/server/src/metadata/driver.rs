@@ -30,8 +30,6 @@ use crate::metadata::placement::MapPlacement;
 
 /// Maximum work items per iteration.
 const BATCH: usize = 512;
-/// Ticks between leadership confirmations.
-pub(super) const CONFIRM_TICKS: u32 = 2;
 /// Ticks between checks of membership and leader placement.
 const BALANCE_TICKS: u32 = 20;
 /// Ticks that a replica leads before it transfers leadership to the preferred host.
@@ -139,6 +137,7 @@ impl Driver {
         match &work {
             Work::Input { shard, .. } => self.touched.extend([*shard]),
             Work::Messages(messages) => self.touched.extend(messages.iter().map(|message| message.shard)),
+            Work::Tick => {}
             _ => self.touched.extend(self.replicas.keys()),
         }
         match work {
@@ -324,15 +323,14 @@ impl Driver {
         };
         for replica in self.replicas.values_mut() {
             replica.group.tick(&mut dice);
-            if self.ticks.is_multiple_of(CONFIRM_TICKS) {
-                replica.group.confirm(now);
-            }
+            replica.group.confirm_if_due(self.ticks, now);
         }
         self.dice = seed;
         self.install_replacements();
         if self.ticks.is_multiple_of(BALANCE_TICKS) {
             self.balance();
         }
+        self.touched.extend(self.replicas.iter().filter(|(_, replica)| replica.group.has_ready()).map(|(id, _)| *id));
     }
 
     /// Moves each group's membership and leadership one step towards the cluster map.

@@ -25,7 +25,7 @@ fn lead(state: Leadership) -> Arc<LeaderLease> {
 /// The lease must span several confirmations.
 const _: () = {
     assert!(MIN_TICK_NS < TICK.as_nanos() as u64);
-    let confirm_ns = crate::metadata::driver::CONFIRM_TICKS as u64 * TICK.as_nanos() as u64;
+    let confirm_ns = forebay_consensus::IDLE_CONFIRM_TICKS as u64 * TICK.as_nanos() as u64;
     assert!(READ_LEASE_NS / confirm_ns >= 4);
 };
 
