@@ -67,6 +67,7 @@ impl Cluster {
         let FormingHost { name, address, drives } = new;
         let invalid = |reason: String| Err(ClusterError::Invalid { reason });
         check_name("host", &name)?;
+        self.check_rails(&address)?;
         if drives.is_empty() {
             return invalid(format!("host {name} has no drive: start its forebayd with --drive"));
         }

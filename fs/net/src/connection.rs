@@ -27,7 +27,7 @@ use crate::rdma::{ChunkTraffic, RdmaMode, RdmaRequired, Transport};
 use crate::send_queue::{OutgoingFrame, SendQueue};
 use crate::socket::TcpStream;
 use crate::stream::ReadHalf;
-use crate::{socket, tls};
+use crate::{rails, tls};
 
 /// Maximum number of requests in flight on a connection.
 const IN_FLIGHT: usize = 256;
@@ -35,6 +35,9 @@ const IN_FLIGHT: usize = 256;
 const BATCHED_FROM: usize = 4;
 /// How long a connection is kept if the host refused the current key and accepted another.
 const FALLBACK_KEY_LIFETIME: Duration = Duration::from_secs(10);
+
+/// A host's address, and the index of the rail to try first.
+type Target<'a> = (&'a str, usize);
 
 /// Opens connections with this process's cluster key or credential, and its identity.
 #[derive(Clone, Debug)]
@@ -97,9 +100,15 @@ impl Connector {
     }
 
     pub(crate) async fn connect_for(&self, purpose: Purpose, address: &str) -> Result<Connection, NetError> {
+        self.connect_on(purpose, (address, 0)).await.map(|(connection, _)| connection)
+    }
+
+    /// Also returns the index of the rail that it has reached.
+    pub(crate) async fn connect_on(&self, purpose: Purpose, to: Target<'_>) -> Result<(Connection, usize), NetError> {
+        let (address, _) = to;
         for (n, key) in self.key.each().into_iter().enumerate() {
             let used = UsedKey { key, held: self.key.clone(), is_fallback: n > 0 };
-            match self.connect_with(purpose, address, &used).await {
+            match self.connect_with(purpose, to, &used).await {
                 Err(NetError::Auth { failure: AuthFailure::Refused, .. }) => {}
                 result => return result,
             }
@@ -107,48 +116,56 @@ impl Connector {
         Err(NetError::Auth { peer: address.to_owned(), failure: AuthFailure::Refused })
     }
 
-    async fn open_socket(&self, address: &str) -> Result<TcpStream, NetError> {
+    async fn open_socket(
+        &self,
+        purpose: Purpose,
+        (address, first): Target<'_>,
+    ) -> Result<(TcpStream, usize), NetError> {
         let not_sent =
             |error: std::io::Error| NetError::NotSent { peer: address.to_owned(), reason: error.to_string() };
-        let stream = TcpStream::connect(address).await.map_err(not_sent)?;
-        socket::configure(&stream).map_err(not_sent)?;
+        let (stream, rail) = rails::connect(address, first, purpose).await.map_err(not_sent)?;
         #[cfg(feature = "simulation")]
         if let (Some(tell), Ok(local)) = (crate::simulation::ON_CONNECT.get(), stream.local_addr()) {
             tell(local, address, &self.us);
         }
-        Ok(stream)
+        Ok((stream, rail))
     }
 
     async fn dial(
         &self,
         purpose: Purpose,
-        address: &str,
+        (address, first): Target<'_>,
         key: &ClusterKey,
         version: u16,
-    ) -> Result<Connected, NetError> {
-        let stream = self.open_socket(address).await?;
+    ) -> Result<(Connected, usize), NetError> {
+        let (stream, rail) = self.open_socket(purpose, (address, first)).await?;
         match Box::pin(tls::connect(stream, key, (&self.us, purpose), address, version)).await {
-            Ok(connected) => Ok(connected),
+            Ok(connected) => Ok((connected, rail)),
             Err(tls::Failure::Other(error)) => Err(error),
-            Err(tls::Failure::NoTls(error)) => match self.open_socket(address).await {
-                Ok(mut stream) => Err(handshake::probe(&mut stream, address).await.unwrap_or(error)),
+            Err(tls::Failure::NoTls(error)) => match self.open_socket(purpose, (address, rail)).await {
+                Ok((mut stream, _)) => Err(handshake::probe(&mut stream, address).await.unwrap_or(error)),
                 Err(_) => Err(error),
             },
         }
     }
 
-    async fn connect_with(&self, purpose: Purpose, address: &str, used: &UsedKey) -> Result<Connection, NetError> {
-        let is_credential = self.key.is_credential();
+    async fn connect_with(
+        &self,
+        purpose: Purpose,
+        to: Target<'_>,
+        used: &UsedKey,
+    ) -> Result<(Connection, usize), NetError> {
+        let (address, is_credential) = (to.0, self.key.is_credential());
         let key = if is_credential { &self.key } else { &used.key };
         let begin = async {
             let (mut version, mut has_learned) = (VERSION, !is_credential);
             loop {
-                match self.dial(purpose, address, key, version).await {
+                match self.dial(purpose, to, key, version).await {
                     Err(NetError::Version { theirs, .. }) if theirs < version && compat::is_supported(theirs) => {
                         version = theirs;
                     }
                     // The credential now knows the host's current key. The old one cannot be retired while it is in use.
-                    Ok(connected) if !connected.is_current_key && !has_learned => has_learned = true,
+                    Ok((connected, _)) if !connected.is_current_key && !has_learned => has_learned = true,
                     result => return result,
                 }
             }
@@ -157,11 +174,11 @@ impl Connector {
             peer: address.to_owned(),
             reason: format!("no connection within {} s", handshake::DEADLINE.as_secs()),
         };
-        let connected = timeout(handshake::DEADLINE, begin).await.map_err(late)??;
+        let (connected, rail) = timeout(handshake::DEADLINE, begin).await.map_err(late)??;
         if purpose == Purpose::Chunks {
             self.transport.note_clear(connected.is_clear);
         }
-        Ok(Connection::start(connected, purpose, address, used.clone()))
+        Ok((Connection::start(connected, purpose, address, used.clone()), rail))
     }
 }
 

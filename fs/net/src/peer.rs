@@ -21,6 +21,7 @@ use crate::error::NetError;
 use crate::handshake::Purpose;
 use crate::in_place::LandingGuard;
 use crate::payload::Payload;
+use crate::rails::{self, rails};
 use crate::rdma::{Attempt, Route};
 
 /// How long calls fail at once after a failed connection attempt.
@@ -51,6 +52,9 @@ struct Shared {
 #[derive(Debug)]
 struct Lane {
     state: Mutex<State>,
+    /// Failed attempts since the last connection. Each moves on to the next rail, because one may accept connections
+    /// and then carry nothing.
+    failures: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -67,10 +71,11 @@ enum State {
 
 impl Peer {
     pub(crate) fn new(connector: Connector, address: String, lanes: usize) -> Self {
-        let chunk_lanes = lanes.saturating_sub(1);
-        let route = Route::new(connector.clone(), address.clone(), chunk_lanes.max(1));
+        let route = Route::new(connector.clone(), address.clone(), lanes.saturating_sub(1).max(1));
+        let chunk_lanes = lanes.saturating_sub(1).next_multiple_of(rails(&address).count());
         let lanes = if chunk_lanes == 0 { 1 } else { chunk_lanes + 2 };
-        let lanes = (0..lanes).map(|_| Lane { state: Mutex::new(State::Idle) }).collect();
+        let lanes =
+            (0..lanes).map(|_| Lane { state: Mutex::new(State::Idle), failures: AtomicUsize::new(0) }).collect();
         let (turn, relay, had_relay) = Default::default();
         Self { shared: Arc::new(Shared { connector, address, lanes, chunk_lanes, turn, route, relay, had_relay }) }
     }
@@ -251,16 +256,25 @@ impl Peer {
         let shared = self.shared.clone();
         tokio::spawn(async move {
             let purpose = if (1..=shared.chunk_lanes).contains(&lane) { Purpose::Chunks } else { Purpose::General };
-            let result = shared.connector.connect_for(purpose, &shared.address).await;
-            let result = result.map(Arc::new);
-            let release = result.as_ref().ok().map(|made| release_with_old_key(Arc::downgrade(&shared), lane, made));
-            *shared.lanes[lane].lock() = match result {
-                Ok(connection) => State::Up(connection),
+            let (own, failures) = (lane % rails(&shared.address).count(), &shared.lanes[lane].failures);
+            let first = own + failures.load(Ordering::Relaxed);
+            let result = shared.connector.connect_on(purpose, (&shared.address, first)).await;
+            let mut release = None;
+            let state = match result {
+                Ok((connection, rail)) => {
+                    failures.store(0, Ordering::Relaxed);
+                    let missed = rails(&shared.address).nth(own).filter(|_| rail != own).map(str::to_owned);
+                    let connection = Arc::new(connection);
+                    release = Some(release_when_outdated(Arc::downgrade(&shared), lane, &connection, missed));
+                    State::Up(connection)
+                }
                 Err(error) => {
+                    failures.fetch_add(1, Ordering::Relaxed);
                     tracing::debug!(%error, "cannot connect");
                     State::Failed { since: Instant::now(), error }
                 }
             };
+            *shared.lanes[lane].lock() = state;
             drop((done, shared));
             if let Some(release) = release {
                 release.await;
@@ -270,18 +284,24 @@ impl Peer {
     }
 }
 
-/// Takes a connection out of its lane when another key becomes the current one, so that the old key can be retired.
-/// Requests in flight keep the connection open until they end, and the next request makes a new one.
-fn release_with_old_key(
+/// Takes a connection out of its lane when another key becomes the current one, so that the old key can be retired,
+/// or when the lane's `missed` rail works again. Requests in flight keep the connection open until they end, and the next
+/// request makes a new one.
+fn release_when_outdated(
     shared: Weak<Shared>,
     lane: usize,
     connection: &Arc<Connection>,
+    missed: Option<String>,
 ) -> impl Future<Output = ()> + use<> {
     let (closed, superseded, old) = (connection.closed(), connection.key_superseded(), Arc::downgrade(connection));
     async move {
+        if let Some(rail) = &missed {
+            tracing::debug!(rail, "a connection uses another address of this host");
+        }
         tokio::select! {
             () = closed => return,
             () = superseded => {}
+            () = rails::until_up(missed.as_deref().unwrap_or_default()), if missed.is_some() => {}
         }
         let Some(shared) = shared.upgrade() else { return };
         let mut state = shared.lanes[lane].lock();

@@ -48,3 +48,32 @@ fn chunks_use_their_own_lanes() {
     let single = self::peer("host:1", 1);
     assert_eq!((single.lane(Service::Chunk), single.relay_lane(Service::Chunk)), (0, 0));
 }
+
+#[test]
+fn addresses_of_rails_are_normalised_and_checked() {
+    assert_eq!(crate::host_address("a+fd00::1+b:9").unwrap(), "a:7440+[fd00::1]:7440+b:9");
+    for wrong in ["a+", "+a", "a+a:7440", "a+b+c+d+e+f+g+h+i"] {
+        assert_eq!(crate::host_address(wrong), None, "{wrong}");
+    }
+    assert_eq!(peer("a:1+b:1", 4).shared.chunk_lanes, 4, "each rail has as many lanes");
+}
+
+#[tokio::test]
+async fn a_lane_leaves_a_rail_that_accepts_connections_and_then_breaks_them() {
+    let ((broken, first), (working, second), key) = (listener().await, listener().await, key());
+    let peer = peer(&format!("{first}+{second}"), 1);
+    let breaking = async {
+        loop {
+            drop(broken.accept().await);
+        }
+    };
+    let connecting = async {
+        peer.connection(0).await.unwrap_err();
+        *peer.shared.lanes[0].lock() = State::Idle;
+        tokio::join!(peer.connection(0), accept(&working, &key)).0.unwrap();
+    };
+    tokio::select! {
+        () = breaking => {}
+        () = connecting => {}
+    }
+}

@@ -9,13 +9,14 @@ pub mod settings;
 pub mod stats;
 pub mod upgrade;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use forebay_client::{ClientError, Cluster};
-use forebay_net::call_cluster;
+use forebay_net::{call_cluster, rails};
 use forebay_wire::cluster::{AdminRequest, ClusterError, ClusterReply, ClusterRequest};
+use forebay_wire::level::Level;
 use forebay_wire::map::{ClusterMap, HostEntry};
 
-use crate::operations::UsageError;
+use crate::operations::{UsageError, invalid};
 
 /// Timeout for a request to one host, which allocates its drives while it joins.
 pub const FORM_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
@@ -30,12 +31,47 @@ pub async fn ask(cluster: &Cluster, address: &str, request: &ClusterRequest) -> 
     }
 }
 
+/// Checks an address before it is recorded. If it has several rails, each must reach the same host.
+pub async fn check_rails(cluster: &Cluster, address: &str) -> anyhow::Result<()> {
+    if rails(address).count() == 1 {
+        return Ok(());
+    }
+    let invalid = |reason: String| Err(ClusterError::Invalid { reason }.into());
+    let mut first = None;
+    for rail in Vec::from_iter(rails(address)) {
+        let reply = ask(cluster, rail, &ClusterRequest::Identify).await;
+        let reply = reply.with_context(|| format!("no host answers at {rail}; let it listen at 0.0.0.0"))?;
+        let ClusterReply::Identity(identity) = reply else { bail!("unexpected reply from {rail} to Identify") };
+        let host = (identity.name, identity.cluster);
+        if *first.get_or_insert_with(|| host.clone()) != host {
+            return invalid(format!("{rail} is another host ({}): join only the addresses of one host by '+'", host.0));
+        }
+        let levels = crate::upgrade::host_level(cluster, rail, FORM_TIMEOUT).await?;
+        let level = if identity.cluster == forebay_types::Uuid::NIL { levels.supported } else { levels.cluster };
+        if level < Level::FIVE {
+            return invalid(format!("{address} has several addresses, which need level 5: finish the upgrade first"));
+        }
+    }
+    Ok(())
+}
+
 /// Sends a change to the cluster group. `what` names it in an error.
 async fn change(cluster: &Cluster, request: AdminRequest, what: &str) -> anyhow::Result<()> {
     match cluster.administer(request).await? {
         ClusterReply::Done { .. } => Ok(()),
         _ => bail!("unexpected reply from the cluster to {what}"),
     }
+}
+
+/// Fails if a drain could not end. `mark` sets its flag in a copy of the map.
+async fn check_drain(cluster: &Cluster, what: &str, mark: impl FnOnce(&mut ClusterMap)) -> anyhow::Result<()> {
+    let ClusterReply::Status(status) = cluster.ask(&ClusterRequest::Status).await? else {
+        bail!("unexpected reply from the cluster to Status");
+    };
+    let mut drained = status.map.clone();
+    mark(&mut drained);
+    let refused = |reason| invalid(format!("the drain of {what} could not end: {reason}, or start it with --force"));
+    forebay_cluster::check_drain(&status, drained).map_err(refused)
 }
 
 /// Sends the removal of a host or drive, and waits if the cluster group lacks only a current count of its chunks.

@@ -40,7 +40,11 @@ async fn needed_objects(upload: &Repository) -> Result<BTreeSet<String>, TierErr
 
 /// Whether a host accepts a connection, as one does even while it is paused or lacks a quorum.
 async fn is_any_listening(hosts: &[String]) -> bool {
-    let mut attempts: JoinSet<_> = hosts.iter().cloned().map(TcpStream::connect).collect();
+    let mut attempts: JoinSet<_> = hosts
+        .iter()
+        .flat_map(|host| forebay_net::rails(host))
+        .map(|rail| TcpStream::connect(rail.to_owned()))
+        .collect();
     let any = async {
         while let Some(attempt) = attempts.join_next().await {
             if matches!(attempt, Ok(Ok(_))) {

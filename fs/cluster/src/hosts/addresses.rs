@@ -3,9 +3,13 @@
 use forebay_env::Batch;
 use forebay_types::HostId;
 use forebay_wire::cluster::{ClusterError, ClusterReply};
+use forebay_wire::level::Level;
 use forebay_wire::map::ClusterMap;
 
 use crate::Cluster;
+
+/// The first protocol version that understands addresses joined by `+`.
+const RAILS_VERSION: u16 = 22;
 
 /// Checks that each of `hosts` is in the map and is listed once, and that no other host has or gets its new address.
 pub fn check_addresses(map: &ClusterMap, hosts: &[(HostId, String)]) -> Result<(), ClusterError> {
@@ -31,6 +35,16 @@ pub fn check_addresses(map: &ClusterMap, hosts: &[(HostId, String)]) -> Result<(
 }
 
 impl Cluster {
+    /// Refuses several addresses for one host while a program runs that could not connect to it.
+    pub(crate) fn check_rails(&self, address: &str) -> Result<(), ClusterError> {
+        let has_older = || self.level_status(true).sessions.iter().any(|(_, version)| *version < RAILS_VERSION);
+        if address.contains('+') && (self.level() < Level::FIVE || has_older()) {
+            let remedy = "upgrade the hosts and clients that 'forebay cluster upgrade status' lists";
+            return Err(ClusterError::Invalid { reason: format!("older programs cannot use {address}: {remedy}") });
+        }
+        Ok(())
+    }
+
     /// Gives hosts new addresses, all or none.
     pub(crate) fn set_addresses(
         &mut self,
@@ -38,6 +52,7 @@ impl Cluster {
         stores: &mut Batch,
     ) -> Result<ClusterReply, ClusterError> {
         check_addresses(&self.map, hosts)?;
+        hosts.iter().try_for_each(|(_, address)| self.check_rails(address))?;
         let mut changed = false;
         for host in &mut self.map.hosts {
             if let Some((_, address)) = hosts.iter().find(|(id, address)| *id == host.id && *address != host.address) {

@@ -81,7 +81,12 @@ fn has_event(at: &Mounted, text: &str) -> bool {
 fn restart_on(at: &mut Mounted, name: &str, port: u16) -> String {
     let node = at.lab.node(name);
     let address = format!("{}:{port}", node.address());
-    let listen = address.clone();
+    restart_listening(at, name, address.clone(), port);
+    address
+}
+
+fn restart_listening(at: &mut Mounted, name: &str, listen: String, port: u16) {
+    let node = at.lab.node(name);
     let recipe = move |node: &Node| {
         Ok(own_program(node, "forebayd")?
             .args(["--dir", DIR, "--name", node.name(), "--key", KEY, "--listen", &listen])
@@ -91,7 +96,6 @@ fn restart_on(at: &mut Mounted, name: &str, port: u16) -> String {
     daemon.kill().unwrap();
     *daemon = Daemon::start(&node, &format!("forebayd-{port}"), recipe).unwrap();
     daemon.wait_log("listening", SOON).unwrap();
-    address
 }
 
 fn wait_at(at: &Mounted, name: &str, address: &str) {
@@ -128,6 +132,64 @@ fn first_host_gets_a_drive_and_then_another_address() {
     daemon.wait_ready(SOON, || daemon.log_text().matches("drive opened").count() == 2).unwrap();
     wait_reply(&at, "the added drive is back", &["cluster", "drive", "list"], is_used);
     writer.end(&at);
+}
+
+/// The bytes that a node has sent and received on its open connections to the hosts in each of two networks.
+fn traffic(node: &Node, networks: &[String; 2]) -> [u64; 2] {
+    networks.each_ref().map(|network| {
+        let listed = node.shell(&User::root(), &format!("ss -Hti dst {network}.0.0/16 dport = :{PORT}")).unwrap();
+        let counts = listed.split_whitespace().filter_map(|word| word.split_once(':'));
+        let counts = counts.filter(|(name, _)| ["bytes_acked", "bytes_received"].contains(name));
+        counts.map(|(_, bytes)| bytes.parse::<u64>().unwrap()).sum()
+    })
+}
+
+#[test]
+fn two_rails_share_the_traffic_and_either_may_fail() {
+    let mut at = Mounted::start(1, &mirror(3, 0, 2)).unwrap();
+    at.lab.expect_logged(forebay_tests::logs::provoked::HOST_OUTAGE);
+    at.cluster.unmount(at.client(0)).unwrap();
+    for name in at.cluster.names() {
+        restart_listening(&mut at, &name, format!("0.0.0.0:{PORT}"), PORT);
+    }
+    at.wait_status("the shards have leaders", settled).unwrap();
+    let (hosts, client) = (at.cluster.hosts(), at.client(0));
+    let [a, b, ..] = client.address().octets();
+    let networks = [format!("{a}.{b}"), "10.222".to_owned()];
+    let second = |node: &Node| node.address().to_string().replacen(&networks[0], &networks[1], 1);
+    for node in hosts.iter().chain([client]) {
+        node.shell(&User::root(), &format!("ip address add {}/16 dev eth0", second(node))).unwrap();
+    }
+    let mixed = format!("{}:{PORT}+{}:{PORT}", hosts[0].address(), second(&hosts[1]));
+    assert!(refused(&at, &["set-address", &mixed]).contains("another host"));
+    let both = Vec::from_iter(hosts.iter().map(|node| format!("{}:{PORT}+{}:{PORT}", node.address(), second(node))));
+    done(&at, &["set-address", &both[0], &both[1], &both[2]]);
+    at.cluster.mount(client).unwrap();
+
+    let is_shared = || {
+        let before = traffic(client, &networks);
+        at.run(0, "dd if=/dev/urandom of=large bs=1M count=16 conv=fsync; dd if=large of=/dev/null bs=1M iflag=direct")
+            .unwrap();
+        let after = traffic(client, &networks);
+        let [first, second] = [0, 1].map(|rail| after[rail].saturating_sub(before[rail]));
+        println!("the rails have carried {first} and {second} bytes");
+        first + second >= 32 << 20 && first.min(second) * 5 >= (first + second) * 2
+    };
+    assert!(is_shared());
+    let writer = Writer::start(&at);
+    for network in &networks {
+        // The hosts answer nothing there, as behind a dead switch.
+        let route = |verb: &str| {
+            let script = format!("for half in 0 128; do ip route {verb} blackhole {network}.$half.0/17; done");
+            hosts.iter().for_each(|node| drop(node.shell(&User::root(), &script).unwrap()));
+        };
+        route("add");
+        (0..3).for_each(|_| writer.wait_progress());
+        route("del");
+        wait::until_true("both rails are used again", SOON, is_shared).unwrap();
+    }
+    writer.end(&at);
+    at.check_sound().unwrap();
 }
 
 #[test]

@@ -42,6 +42,7 @@ pub(super) async fn record(connection: &Connection, addresses: Vec<String>) -> a
 async fn identify(cluster: &Cluster, addresses: Vec<String>) -> anyhow::Result<(Uuid, Vec<(HostId, String)>)> {
     let (mut first, mut hosts) = (None, Vec::new());
     for address in addresses {
+        super::check_rails(cluster, &address).await?;
         let reply = ask(cluster, &address, &ClusterRequest::Identify).await;
         let reply = reply.with_context(|| format!("no host answers at {address}; start it there first"))?;
         let ClusterReply::Identity(identity) = reply else { bail!("unexpected reply from {address} to Identify") };

@@ -61,6 +61,7 @@ impl Operation for Add {
 
 /// Adds a host to the map, and then sends it a `Join` request.
 async fn add(cluster: &Cluster, address: &str) -> anyhow::Result<(HostId, String)> {
+    super::check_rails(cluster, address).await?;
     let ClusterReply::Identity(identity) = ask(cluster, address, &ClusterRequest::Identify).await? else {
         bail!("unexpected reply from the host to Identify");
     };
@@ -88,7 +89,7 @@ async fn add(cluster: &Cluster, address: &str) -> anyhow::Result<(HostId, String
 /// A host keeps its id, drives and metadata replicas. If several hosts have moved, give them all in one command.
 #[derive(Args)]
 pub struct SetAddress {
-    /// The new addresses. The default port is 7440.
+    /// The new addresses. The default port is 7440. Join several addresses of one host by '+'.
     #[arg(required = true, value_name = "HOST[:PORT]", value_parser = values::host)]
     pub addresses: Vec<String>,
 }
@@ -169,8 +170,7 @@ async fn hosts_of_rack(cluster: &Cluster, name: &str) -> anyhow::Result<BTreeSet
 /// Stop writing to a host and move its metadata replicas and chunks to other hosts. 'forebay status' shows the
 /// progress.
 ///
-/// Its data stays readable while it moves. If every other host already holds a chunk of the same stripes, the drain
-/// cannot finish: add a host first.
+/// Its data stays readable while it moves. The drain is refused if the other hosts cannot take that data.
 #[derive(Args)]
 pub struct Drain {
     /// The host's name.
@@ -178,6 +178,9 @@ pub struct Drain {
     /// Stop draining it.
     #[arg(long)]
     pub cancel: bool,
+    /// Start although the data has nowhere to go yet. The drain then waits.
+    #[arg(long, conflicts_with = "cancel")]
+    pub force: bool,
 }
 
 impl Operation for Drain {
@@ -185,6 +188,12 @@ impl Operation for Drain {
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
         let (cluster, draining) = (connection.cluster()?, !self.cancel);
+        if draining && !self.force {
+            let mark = |map: &mut forebay_wire::map::ClusterMap| {
+                map.hosts.iter_mut().for_each(|host| host.draining |= host.name == self.name);
+            };
+            super::check_drain(&cluster, &self.name, mark).await?;
+        }
         change(&cluster, AdminRequest::DrainHost { name: self.name.clone(), drain: draining }, "a host change").await?;
         let map = cluster.current_map().await?;
         let writable_geometry = map.groups.iter().find(|group| group.writable).map(|group| group.geometry.to_string());
