@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 use clap::Subcommand;
 use forebay_admin::operations::Connection;
 use forebay_admin::operations::UsageError;
-use forebay_admin::operations::cluster::{FORM_TIMEOUT, ask};
+use forebay_admin::operations::cluster::{FORM_TIMEOUT, ask, check_rails};
 use forebay_client::Cluster;
 use forebay_net::ClusterKey;
 use forebay_types::{Epoch, Geometry, Uuid};
@@ -59,7 +59,7 @@ pub enum Command {
         #[arg(long, value_name = "K+M", default_value = "4+2")]
         ec: Geometry,
         /// Number of metadata shards. It cannot be changed later.
-        #[arg(long, default_value_t = 64)]
+        #[arg(long, default_value_t = 128)]
         shards: u16,
         /// Addresses of the hosts. The default port is 7440.
         #[arg(required = true, value_name = "HOST[:PORT]", value_parser = forebay_admin::operations::values::host)]
@@ -133,6 +133,7 @@ pub async fn create(
 ) -> anyhow::Result<ClusterMap> {
     let mut identities = Vec::new();
     for address in &members {
+        check_rails(cluster, address).await?;
         match ask(cluster, address, &ClusterRequest::Identify).await? {
             ClusterReply::Identity(identity) => identities.push(identity),
             other => bail!("unexpected reply to Identify from {address}: {other:?}"),

@@ -292,7 +292,7 @@ impl Leases {
 
     /// A cached directory entry, if it is valid. `None` for a delegated directory, whose entries are in the mirror.
     pub fn name(&self, dir: InodeId, name: &[u8]) -> Option<Target> {
-        if self.delegations.has_directory(dir) {
+        if self.delegations.find(|mirrors| mirrors.has_directory(dir) || mirrors.is_gone(dir)) {
             return None;
         }
         self.lock().name(dir, name, self.now())
@@ -368,7 +368,7 @@ impl Leases {
         if first.parts == 0 {
             return Some(first);
         }
-        let layout = leases.parts.layout(ino)?;
+        let layout = leases.parts.settled_layout(&first)?;
         let others: Option<Vec<Attr>> = layout.parts[1..].iter().map(|part| leases.attr(*part)).collect();
         Some(merge_attrs(first, others?.into_iter()))
     }

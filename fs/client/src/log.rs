@@ -7,6 +7,7 @@ pub(crate) mod delegation;
 mod kept_stripes;
 mod round;
 mod sender;
+mod spread;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,8 @@ use crate::shard::Shards;
 
 /// How often to try releasing a file at a point when it has no unsent operations, before freezing its mirror.
 const RELEASE_TRIES: u32 = 3;
+/// How often a mutation waits for another shard's log, which other callers may keep filling, before it runs on its shard.
+const ORDER_TRIES: u32 = 3;
 /// Longest wait for a delegation that other clients must release first. The client can go on without it.
 const DELEGATION_WAIT: Duration = Duration::from_millis(500);
 /// Number of inode numbers reserved at once.
@@ -97,16 +100,12 @@ impl Shards {
         op.shard().filter(|_| !matches!(op, MutateOp::Link { .. }) || self.cluster.level() >= Level::FIVE)
     }
 
-    /// Tries a mutation in its shard's mirror, and in that of the file that it links or unlinks.
+    /// Tries a mutation in its shard's mirror, and in those of the other inodes that it changes.
     fn try_local(&self, shard: ShardId, cred: &Cred, op: &MutateOp) -> LocalResult {
-        let (delegations, good) = (self.delegations(), self.leases.is_valid(shard));
-        if !matches!(op, MutateOp::Link { .. } | MutateOp::Unlink { .. }) {
-            return delegations.run(good, cred, op);
-        }
-        let across = delegations.look(|it| it.linked_file(op).filter(|ino| ino.shard() != shard && it.has_file(*ino)));
-        match across.filter(|ino| good && self.cluster.level() >= Level::FIVE && self.leases.is_valid(ino.shard())) {
-            Some(ino) => delegations.run_across(ino, cred, op),
-            None => delegations.run(good, cred, op),
+        let may_span = matches!(op, MutateOp::Link { .. } | MutateOp::Unlink { .. } | MutateOp::Rename { .. });
+        match may_span && self.cluster.level() >= Level::FIVE {
+            true => self.delegations().run_across(|shard| self.leases.is_valid(shard), cred, op),
+            false => self.delegations().run(self.leases.is_valid(shard), cred, op),
         }
     }
 
@@ -128,7 +127,10 @@ impl Shards {
         if self.accesses.are_kept_for(op) {
             Box::pin(self.log_accesses_before(op)).await;
         }
-        let (mut asked, mut adopted) = (Vec::new(), false);
+        if matches!(op, MutateOp::Create { content: None, .. } | MutateOp::Mkdir { .. }) {
+            self.split_before(cred, op).await?;
+        }
+        let (mut asked, mut adopted, mut waits) = (Vec::new(), false, 0);
         loop {
             // Subscribe before checking, so that no notification is missed.
             let mut news = self.delegations().watch();
@@ -137,14 +139,19 @@ impl Shards {
                 LocalResult::Sealed => drop(news.changed().await),
                 LocalResult::NeedsNumbers => Box::pin(self.reserve_numbers(shard)).await?,
                 LocalResult::Full => Box::pin(self.log().shorten()).await?,
+                LocalResult::OtherLog if waits == ORDER_TRIES => return Ok(None),
+                LocalResult::OtherLog => {
+                    waits += 1;
+                    Box::pin(self.log().send_in_background()).await?;
+                }
                 LocalResult::Nothing | LocalResult::AfterSending => match self.wanted_directory(op) {
                     Some(dir) if !asked.contains(&dir) && !self.leases.parts.is_being_split(dir) => {
                         asked.push(dir);
-                        Box::pin(self.request_delegation(dir, cred)).await;
+                        Box::pin(self.request_for(cred, op, dir)).await;
                     }
                     _ if !adopted => {
                         adopted = true;
-                        if !Box::pin(self.acquire_for(op)).await {
+                        if !Box::pin(self.acquire_for(cred, op)).await {
                             return Ok(None);
                         }
                     }
@@ -163,7 +170,7 @@ impl Shards {
             match self.delegations().run(self.leases.is_valid(shard), &Cred::ROOT, op) {
                 LocalResult::Answer(reply) => return Ok(!matches!(reply, MetaReply::Error(_))),
                 LocalResult::Sealed => drop(news.changed().await),
-                LocalResult::Full => self.log().shorten().await?,
+                LocalResult::Full | LocalResult::OtherLog => self.log().shorten().await?,
                 LocalResult::Nothing | LocalResult::AfterSending | LocalResult::NeedsNumbers => return Ok(false),
             }
         }
@@ -240,7 +247,7 @@ impl Shards {
         }
     }
 
-    /// Requests the delegation of directories, and of those below them, for a caller that is removing them.
+    /// Requests the delegation of directories, and of those below them, for a caller that is changing them.
     pub(crate) async fn request_subtrees(&self, dirs: Vec<InodeId>, cred: &Cred) {
         let delegations = self.delegations();
         let _one_at_a_time = delegations.acquiring.lock().await;
@@ -297,7 +304,7 @@ impl Shards {
         self.reset_registration(shard);
     }
 
-    /// Releases files whose link counts in the mirror include operations that may fail.
+    /// Releases inodes that the mirrors show with the effects of other shards' operations that may fail.
     fn release_relinked(&self, files: Vec<InodeId>) {
         if files.is_empty() {
             return;
@@ -309,7 +316,7 @@ impl Shards {
             while let Err(ClientError::TimedOut { .. }) = this.log().send_in_background().await {}
             for ino in &files {
                 if let Err(error) = this.return_lease(*ino).await {
-                    tracing::warn!(%ino, %error, "cannot release a file whose links may have failed");
+                    tracing::warn!(%ino, %error, "cannot release an inode whose changes may have failed");
                 }
                 this.leases.lock().invalidate(*ino);
             }
@@ -330,6 +337,8 @@ impl Shards {
         if lost.is_empty() {
             return;
         }
+        // The shard may give the versions of dropped operations to other changes.
+        lost.iter().filter_map(|ino| self.files.find(*ino)).for_each(|file| file.lock().known.clear());
         {
             let mut core = self.leases.lock();
             for ino in &lost {

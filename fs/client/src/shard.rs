@@ -302,7 +302,12 @@ impl Shards {
         }
         let kept = fallback.is_sealed().then(|| op.clone());
         let answer = self.call_in(attempts, shard, self.mutation(id, cred, op), fence).await;
-        Box::pin(fallback.end(kept.as_ref(), answer.as_ref().ok())).await;
+        // This is the shard's reply too. Without one, the directory could not be delegated for a while.
+        let redirect = match answer {
+            Err(ClientError::Split { dir }) => Some(MetaAnswer::from(MetaReply::Error(MetaError::Split { dir }))),
+            _ => None,
+        };
+        Box::pin(fallback.end(kept.as_ref(), answer.as_ref().ok().or(redirect.as_ref()))).await;
         answer
     }
 

@@ -2,9 +2,9 @@
 //!
 //! The copy holds each delegated directory or partition with all its entries. Of the inodes behind them it holds those
 //! that the client has created since, including directories, and other clients' files that it has acquired (*adopted*)
-//! under exclusive leases. Some files, including all adopted ones, are *thin*: the copy has their inode but no extents
-//! or extended attributes. Everything created below a delegated directory stays on its shard, except that directories
-//! created in the root are spread over all shards. The copy can also hold [`loose`] files, whose entries may be anywhere.
+//! under exclusive leases. Until their data is needed, those are *thin*: the copy has their inode but no extents
+//! or extended attributes. Everything created locally stays on the shard of its directory. Directories in the root
+//! are never created locally. The copy can also hold [`loose`] files, whose entries may be anywhere.
 //!
 //! Operations that need only these rows run locally, through the shard's own code. The shard later replays the
 //! [`LoggedOp`] with the same time and inode number, and gets the same result. All other operations must be sent to the
@@ -69,7 +69,7 @@ pub struct DelegatedTree {
     directories: BTreeSet<InodeId>,
     /// Files whose inode is in the copy without extents or extended attributes.
     thin: BTreeSet<InodeId>,
-    /// The thin files whose extended attributes are in the copy after all.
+    /// The files, thin or not, that were acquired with their extended attributes.
     with_xattrs: BTreeSet<InodeId>,
     loose: BTreeSet<InodeId>,
     /// A file of another shard that may be unlinked locally, because it has only one link.
@@ -188,6 +188,15 @@ impl DelegatedTree {
         self.rows.record(ino).map(|inode| inode.attr)
     }
 
+    /// The number of partitions of the directory that a delegated directory or partition belongs to.
+    pub fn partitions(&self, dir: InodeId) -> Option<u64> {
+        Some(match &self.rows.record(dir)?.names {
+            crate::namespace::split::Names::Whole => 1,
+            crate::namespace::split::Names::Split(split) => split.parts.len() as u64,
+            crate::namespace::split::Names::Part(part) => part.of.into(),
+        })
+    }
+
     /// Whether the session has opened the inode locally.
     pub fn is_open(&self, ino: InodeId) -> bool {
         self.opens.is_open(self.fs, ino)
@@ -261,7 +270,7 @@ impl DelegatedTree {
 
     /// Drops a file's extents and extended attributes, keeping its inode. The whole operation log must have been sent.
     pub fn thin_out(&mut self, ino: InodeId) {
-        if self.is_file(ino) && (self.thin.insert(ino) || self.with_xattrs.remove(&ino)) {
+        if self.is_file(ino) && (self.thin.insert(ino) | self.with_xattrs.remove(&ino)) {
             self.remove_content(ino);
         }
     }
@@ -319,7 +328,7 @@ impl DelegatedTree {
 
     fn leave(&mut self, dir: InodeId) {
         self.rows.remove_inode(dir);
-        self.opens.close(self.fs, self.session, dir, u64::MAX);
+        self.opens.forget(self.fs, dir);
         self.directories.remove(&dir);
     }
 
@@ -328,7 +337,7 @@ impl DelegatedTree {
         self.remove_content(ino);
         self.rows.remove_inode(ino);
         self.unlist(ino);
-        self.opens.close(self.fs, self.session, ino, u64::MAX);
+        self.opens.forget(self.fs, ino);
     }
 
     fn unlist(&mut self, ino: InodeId) {
@@ -411,6 +420,8 @@ impl DelegatedTree {
             | ReadOp::GetAttrs { .. }
             | ReadOp::CloseAll { .. }
             | ReadOp::CheckUse { .. }
+            | ReadOp::Split { .. }
+            | ReadOp::PartAttr { .. }
             | ReadOp::OpenNext { .. }
             | ReadOp::Layout { .. }
             | ReadOp::ReadSorted { .. }
@@ -461,8 +472,12 @@ impl DelegatedTree {
         let victim = self.victim(op)?;
         self.lone.take_if(|ino| victim == Some(*ino));
         let linked = if let MutateOp::Link { ino, .. } = op { Some(*ino) } else { None };
+        let (moved, into) = match op {
+            MutateOp::Rename { parent, name, new_parent, .. } => (self.find(*parent, name), Some(*new_parent)),
+            _ => (None, None),
+        };
         // Timestamps never go backwards.
-        let changed = [dir].into_iter().chain(linked).chain(victim);
+        let changed = [Some(dir), linked, victim, moved, into].into_iter().flatten();
         let now = changed.filter_map(|ino| self.rows.record(ino)).fold(now, |now, inode| now.max(inode.attr.ctime));
         let mut tx = self.rows.view(self.shard_count, now);
         tx.given = number;
@@ -508,6 +523,9 @@ impl DelegatedTree {
             (MutateOp::Mkdir { .. }, Some(ino), _) => drop(self.directories.insert(ino)),
             (MutateOp::Rmdir { .. }, _, Some(ino)) => drop(self.directories.remove(&ino)),
             (MutateOp::Link { ino, .. }, ..) if self.knows(*ino) => drop(self.loose.insert(*ino)),
+            (MutateOp::Rename { new_parent, .. }, ..) if !self.has_directory(*new_parent) => {
+                self.loose.extend(moved.filter(|ino| self.rows.record(*ino).is_some()));
+            }
             (_, _, Some(ino)) if !self.knows(ino) => self.unlist(ino),
             _ => {}
         }
@@ -570,9 +588,9 @@ impl DelegatedTree {
             }
             // The ACLs are in the inode.
             MutateOp::SetXattr { ino, name, .. } | MutateOp::RemoveXattr { ino, name } => {
-                let here = self.has_full_file(*ino)
-                    || self.knows(*ino) && acl::is_list(name)
-                    || self.with_xattrs.contains(ino) && loose::is_plain_xattr(name);
+                let has_row =
+                    if self.with_xattrs.contains(ino) { loose::is_plain_xattr(name) } else { self.has_full_file(*ino) };
+                let here = has_row || self.knows(*ino) && acl::is_list(name);
                 here.then_some(*ino)
             }
             // A thin file lacks the extents that truncation removes and the capability that an owner change drops.

@@ -100,7 +100,7 @@ pub use leader::txn_driver::{Progress, TxnDriver};
 pub use namespace::access::mode_permits;
 pub use namespace::acl::{mode_in_other_group, narrowed_acl, plain_mode};
 pub use namespace::name::{conflict_name, is_entry_name};
-pub use namespace::split::{SPLIT_WINDOW, parts_of};
+pub use namespace::split::{SPLIT_WINDOW, SplitProgress, parts_of};
 pub use quota::share::{Decision, decide};
 pub use range_set::RangeSet;
 pub use shard::{Export, Shard, ShardConfig};

@@ -1,6 +1,6 @@
 //! Read requests. They are served from applied state, check permissions, and change only the table of open inodes.
 
-mod acquisition;
+pub(crate) mod acquisition;
 mod subtrees;
 
 use bytes::Bytes;
@@ -79,6 +79,14 @@ impl Reader<'_> {
                 Some(split) => Ok(MetaReply::Layout(Box::new(split.layout()))),
                 None => Ok(MetaReply::Done),
             },
+            ReadOp::PartAttr { part, until } => {
+                crate::namespace::split::part_attr(&self.tx, self.fs, &self.inode(*part)?, until).map(MetaReply::Attr)
+            }
+            // This is only the check of the caller. The server starts the split.
+            ReadOp::Split { dir, .. } => {
+                access::need(&dir::need_dir(&self.tx, self.fs, *dir, self.cred)?, self.cred, WRITE)?;
+                Ok(MetaReply::Done)
+            }
             ReadOp::ReadLink { ino } => {
                 let inode = self.inode(*ino)?;
                 let link = inode.attr.kind == FileKind::Symlink;
@@ -135,7 +143,7 @@ impl Reader<'_> {
             ReadOp::Register { .. } => Ok(MetaReply::Done),
             ReadOp::OpenNext { dir, after, limit, .. } => self.next_files((*dir, after), *limit, opens),
             ReadOp::Adopt { inodes } => self.acquirable(inodes).map(MetaReply::Adopted),
-            ReadOp::Acquire { inodes } => self.acquire(inodes),
+            ReadOp::Acquire { inodes, with_extents } => self.acquire(inodes, *with_extents),
             ReadOp::ListSubtrees { dirs } => self.list_subtrees(dirs),
             ReadOp::DelegateSubtrees { dirs } => self.delegate_subtrees(dirs, opens),
             // The attributes are returned in the lease grants.
@@ -159,6 +167,10 @@ impl Reader<'_> {
         let held = self.tx.keys.of_inode(b'N', self.fs, ino);
         if !quiet || dir.frozen || dir.attr.size > limits::NAMES_PER_DELEGATION as u64 || self.tx.any(&held)? {
             return Err(Errno::Again.into());
+        }
+        // A copy has no marks, and would allow a move that the shard refuses. They outlast the lock by one commit.
+        if self.tx.any(&self.tx.keys.of_inode(b'M', self.fs, ino))? {
+            return Err(MetaError::Busy.into());
         }
         Ok(dir)
     }

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{FileKind, InodeId};
-use forebay_wire::meta::{MutateOp, PeerAction, ReadOp};
+use forebay_wire::meta::{LinkChange, MutateOp, PeerAction, ReadOp};
 
 /// The inode that a read names and whose state its reply reveals.
 pub fn revealed_inode(op: &ReadOp) -> Option<InodeId> {
-    op.inode().filter(|_| !matches!(op, ReadOp::Close { .. } | ReadOp::Class { .. } | ReadOp::Charge { .. }))
+    use ReadOp::{Charge, Class, Close, Split};
+    op.inode().filter(|_| !matches!(op, Close { .. } | Class { .. } | Charge { .. } | Split { .. }))
 }
 
 /// Whether a mutation only commits written data, and so does not wait for range leases.
@@ -56,12 +57,15 @@ pub fn unlinked(op: &MutateOp) -> Vec<(InodeId, &[u8])> {
     }
 }
 
-/// The files that may lose a link in a transaction step, without the one that a rename replaces.
+/// The files that may lose a link or get another name in a transaction step, without the one that a rename replaces. For a
+/// client's operation log, also the directories that it changes.
 pub fn unlinked_by_step(action: &PeerAction) -> Vec<InodeId> {
     match action {
         PeerAction::DropLink { ino, .. } => vec![*ino],
         PeerAction::DropLinks { inodes } => inodes.clone(),
-        PeerAction::Relink { changes } => changes.iter().map(|change| change.ino).collect(),
+        PeerAction::Relink { changes } => changes.iter().flat_map(LinkChange::inodes).collect(),
+        PeerAction::PlaceName(new) if new.kind != FileKind::Directory => vec![new.ino],
+        PeerAction::InsertName { ino, kind, .. } if *kind != FileKind::Directory => vec![*ino],
         _ => Vec::new(),
     }
 }

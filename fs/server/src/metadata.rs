@@ -59,8 +59,6 @@ pub(crate) use replica::ReplicaHandle;
 
 /// Interval between Raft ticks, for all groups.
 pub(crate) const TICK: Duration = Duration::from_millis(50);
-/// A contended directory is split at this fraction of the usual size.
-const CONTENDED_SPLIT_DIVISOR: u64 = 16;
 
 pub(crate) type AnyShard = Shard<Arc<dyn Kv>>;
 /// Called when this host becomes the leader of a shard.

@@ -28,9 +28,9 @@ pub use mutate::{
     FileBytes, FileExchange, LoggedOp, MutateOp, NewContent, NewFile, NewNode, RenameHow, SetAttr, SetTime,
     SharedBytes, TreeEntry, XattrWhen,
 };
-pub use peer::{DirMove, LinkChange, LinkCount, Loan, Look, NewName, PeerAction, PeerStep, TxnId};
+pub use peer::{DirMove, LinkChange, LinkEffect, Loan, Look, MovedEntry, NewName, PeerAction, PeerStep, TxnId};
 pub use quota::{Allowance, Budget, OwnerUsage, QuotaChange, QuotaState};
-pub use read::{CachedEntries, LeaseReclaim, LocksHeld, OpenInode, ReadOp, SUBTREE_ENTRIES};
+pub use read::{CachedEntries, LeaseReclaim, LocksHeld, OpenInode, ReadOp, SUBTREE_ENTRIES, SplitReason};
 pub use replay::{Named, Overlap, Replay, ReplayedOp};
 pub use reply::{
     AcquiredFile, Delegated, DelegatedDirectory, DirEntry, LiveStripe, MetaError, MetaReply, OpenedFile, SortedEntry,

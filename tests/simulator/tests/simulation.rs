@@ -60,6 +60,33 @@ fn fixed_seeds_of_the_script_of_links() {
 }
 
 #[test]
+fn fixed_seeds_of_the_script_of_rewrites() {
+    assert_eq!(simulate("1 2 --script scripts/rewrites.txt").len(), 2);
+}
+
+#[test]
+fn a_fixed_seed_of_the_script_of_placement() {
+    assert_eq!(simulate("1 --script scripts/placement.txt").len(), 1);
+}
+
+#[test]
+fn long_fresh_seeds_of_the_script_of_placement() {
+    assert!(!simulate(&format!("{} --script scripts/placement.txt", fresh_seeds("60"))).is_empty());
+}
+
+#[test]
+fn fixed_seeds_of_the_script_of_moves() {
+    assert_eq!(simulate("1 2 --script scripts/moves.txt").len(), 2);
+}
+
+#[test]
+fn long_fresh_seeds_of_the_scripts_of_links_and_moves() {
+    for name in ["links", "moves"] {
+        assert!(!simulate(&format!("{} --script scripts/{name}.txt", fresh_seeds("60"))).is_empty());
+    }
+}
+
+#[test]
 fn operations_go_on_soon_after_a_host_is_killed() {
     assert_eq!(simulate("1 2 --script scripts/failover.txt").len(), 2);
 }

@@ -35,7 +35,8 @@ impl DelegationCache {
         // Namespace changes stay ordered across all directories.
         let is_behind = |ino: &InodeId| self.is_gone(*ino) || self.replays(ino.shard());
         let send_first = !seals.is_empty() || changes_entries(op) || op.inodes().iter().any(is_behind);
-        self.spread.count(op);
+        self.count_fallback(op);
+        self.acquisitions.note_fallback(op);
         let inodes = Vec::from_iter(op.inodes().into_iter().chain(self.unlinked_files(op)));
         for ino in &inodes {
             *self.in_flight.entry(*ino).or_default() += 1;

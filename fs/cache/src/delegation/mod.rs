@@ -44,11 +44,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
+use bytes::Bytes;
 use forebay_meta::{DelegatedTree, LocalRun, ShardError};
 use forebay_types::{Attr, Cred, FsId, InodeId, SessionId, ShardId, Timestamp};
 use forebay_wire::meta::{Delegated, LoggedOp, MetaReply, MutateOp, Named, ReadOp};
 use rustc_hash::{FxHashMap, FxHashSet};
 
+pub use acquisition::Purpose;
 pub use fallback::ServerFallback;
 pub use op_log::{Batch, BatchOutcome};
 
@@ -81,8 +83,10 @@ pub enum LocalResult {
     Sealed,
     /// Reserve more inode numbers first.
     NeedsNumbers,
-    /// The log is full, or has an operation that its shard must apply before this one. Send it first.
+    /// The log is full. Shorten it first.
     Full,
+    /// The log has an operation that its shard must apply before this one. Send it first.
+    OtherLog,
 }
 
 /// Freezes a shard's mirror against changes until it is [broken](DelegationCache::unfreeze).
@@ -173,9 +177,11 @@ pub struct DelegationCache {
     in_flight: BTreeMap<InodeId, u32>,
     /// For inodes named by an unanswered mutation: until when it may still arrive at the shard.
     doubtful: BTreeMap<InodeId, Nanos>,
-    /// Inodes removed locally or linked from another shard, with the log position. The shard is out of date until that is sent.
+    /// Inodes removed locally or changed by another shard's log, with the log position. The shard is out of date until that is sent.
     gone: BTreeMap<InodeId, u64>,
     unsent: FxHashMap<InodeId, links::Unsent>,
+    /// The old names of files that are moving to other shards' directories, with the log positions.
+    vacated: FxHashMap<(InodeId, Bytes), u64>,
     /// Revoked inodes that stay in the mirror until the log is sent.
     releasing: BTreeSet<InodeId>,
     /// Locally created inodes whose exclusive lease did not come with the batch's reply, until it is revoked. The shard
@@ -252,21 +258,19 @@ impl DelegationCache {
 
     /// Tries to run a mutation locally and log it. A mutation that cannot run locally goes to its shard.
     pub fn run(&mut self, good: bool, cred: &Cred, op: &MutateOp, now: Nanos) -> LocalResult {
-        self.run_with(good, None, cred, op, now)
+        self.run_with(good, false, cred, op, now)
     }
 
-    /// [`Self::run`]. `across` is given for a link or an unlink that changes a file in another shard's mirror.
-    fn run_with(&mut self, good: bool, across: Option<InodeId>, cred: &Cred, op: &MutateOp, now: Nanos) -> LocalResult {
+    /// [`Self::run`]. `across` is set by [`Self::run_across`], which has checked the other shards' mirrors.
+    fn run_with(&mut self, good: bool, across: bool, cred: &Cred, op: &MutateOp, now: Nanos) -> LocalResult {
         let (names, awaited, held_back) = (op.inodes(), self.is_awaited(now), self.holds_back(op));
         let first = if let MutateOp::Link { parent, .. } = op { Some(parent) } else { names.first() };
         let Some(id) = first.map(|ino| ino.shard()) else { return LocalResult::Nothing };
         let Some(shard) = self.shards.get(&id) else { return LocalResult::Nothing };
-        if !good || self.spread.applies(op) || !names.iter().any(|ino| shard.mirror.knows(*ino)) {
+        if !good || self.is_placed_by_hash(op) || !names.iter().any(|ino| shard.mirror.knows(*ino)) {
             return LocalResult::Nothing;
         }
-        // It cannot run locally, and a revocation may be waiting for it.
-        if matches!(op, MutateOp::Commit { ino, .. } if shard.mirror.is_loose(*ino) && !shard.mirror.has_full_file(*ino))
-        {
+        if shard.must_not_hold_up(op) {
             return LocalResult::Nothing;
         }
         if shard.seals > 0 {
@@ -276,10 +280,13 @@ impl DelegationCache {
         let moved =
             if let MutateOp::Rename { parent, name, .. } = op { shard.mirror.find(*parent, name) } else { None };
         let named = Named { moved, victim };
-        if held_back || shard.log.len() >= shard.length(awaited).full_ops || self.must_wait(id, op, &names, named) {
+        if held_back || shard.log.len() >= shard.length(awaited).full_ops {
             return LocalResult::Full;
         }
-        if across.is_none() && victim.is_some_and(|ino| ino.shard() != id && self.has_file(ino)) {
+        if self.must_wait(id, op, &names, named) {
+            return LocalResult::OtherLog;
+        }
+        if !across && victim.is_some_and(|ino| ino.shard() != id && self.has_file(ino)) {
             return LocalResult::Nothing;
         }
         let Some(shard) = self.shards.get_mut(&id) else { return LocalResult::Nothing };
@@ -288,8 +295,8 @@ impl DelegationCache {
         }
         let number = (!shard.numbers.is_empty()).then(|| InodeId::new(id, shard.numbers.start));
         let run = match across {
-            Some(_) => shard.mirror.run_across(shard.now(now), cred, op),
-            None => shard.mirror.run(shard.now(now), number, cred, op),
+            true => shard.mirror.run_across(shard.now(now), cred, op),
+            false => shard.mirror.run(shard.now(now), number, cred, op),
         };
         match run {
             LocalRun::Elsewhere => LocalResult::Nothing,
@@ -312,6 +319,7 @@ impl DelegationCache {
                     self.gone.insert(ino, self.logged);
                 }
                 self.note_unsent(id, op, &names, named);
+                self.spread.count(op);
                 self.oldest.get_or_insert(now);
                 self.latest = now;
                 LocalResult::Answer(reply)
@@ -319,7 +327,7 @@ impl DelegationCache {
         }
     }
 
-    /// Whether an inode was removed locally, or linked from another shard, and its own shard does not know that yet.
+    /// Whether an inode was removed locally, or changed by another shard's log, and its own shard does not know that yet.
     pub fn is_gone(&self, ino: InodeId) -> bool {
         self.gone.get(&ino).is_some_and(|place| *place > self.sent())
     }
@@ -335,7 +343,7 @@ impl DelegationCache {
             MutateOp::Link { parent, .. } => (*parent, false),
             MutateOp::Rename { .. } if now < self.renames_pause_until => return None,
             // On the shard, it would end the delegation of its other directory.
-            MutateOp::Rename { parent, new_parent, .. } if parent.shard() == new_parent.shard() => {
+            MutateOp::Rename { parent, new_parent, .. } => {
                 if self.has_directory(*parent) {
                     (*new_parent, true)
                 } else {
@@ -343,7 +351,9 @@ impl DelegationCache {
                 }
             }
             // Subdirectories of the root are spread over shards.
-            MutateOp::Mkdir { parent, .. } if *parent != InodeId::ROOT && !self.spread.applies(op) => (*parent, false),
+            MutateOp::Mkdir { parent, .. } if *parent != InodeId::ROOT && !self.is_placed_by_hash(op) => {
+                (*parent, false)
+            }
             _ => return None,
         };
         // If the directory was removed locally, its shard does not know that yet.
@@ -415,6 +425,7 @@ impl DelegationCache {
     /// A shard's state, which starts with an empty mirror.
     fn state_of(&mut self, (fs, session): (FsId, SessionId), shard: ShardId, shards: u16) -> &mut ShardState {
         self.last_mirror += 1;
+        self.spread.shard_count = shards;
         let new = || ShardState::new(self.last_mirror, DelegatedTree::new(fs, session, shard, shards));
         self.shards.entry(shard).or_insert_with(new)
     }

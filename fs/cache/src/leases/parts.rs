@@ -16,6 +16,8 @@ pub struct PartitionMap {
     layouts: FxHashMap<InodeId, Arc<Layout>>,
     /// The directory that each partition but the first belongs to.
     homes: FxHashMap<InodeId, InodeId>,
+    /// A version that each directory had after its split. An earlier one may count entries that have moved since.
+    settled: FxHashMap<InodeId, u64>,
 }
 
 impl crate::Table for PartitionMap {
@@ -33,6 +35,17 @@ impl PartitionMap {
     /// A directory's layout, if it is known to be split.
     pub fn layout(&self, dir: InodeId) -> Option<Arc<Layout>> {
         self.layouts.get(&dir).cloned()
+    }
+
+    /// The layout of a directory with these attributes, if its partitions' attributes may simply be added to them.
+    pub fn settled_layout(&self, first: &Attr) -> Option<Arc<Layout>> {
+        self.settled.get(&first.ino).filter(|version| first.version >= **version).and_then(|_| self.layout(first.ino))
+    }
+
+    /// Records attributes that were requested after the directory's split was known to be complete.
+    pub fn settle(&mut self, first: &Attr) {
+        let version = self.settled.entry(first.ino).or_insert(first.version);
+        *version = first.version.min(*version);
     }
 
     /// A directory's partitions, except the first.

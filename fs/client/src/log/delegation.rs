@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_cache::{
-    Batch, BatchOutcome, DelegationCache, LocalResult, ServerFallback, SparseGuard, SparseMutex, Table,
+    Batch, BatchOutcome, DelegationCache, LocalResult, Purpose, ServerFallback, SparseGuard, SparseMutex, Table,
 };
 use forebay_types::{Attr, Cred, FsId, InodeId, LeaseMode, Owner, SessionId, ShardId, Timestamp};
 use forebay_wire::meta::{
@@ -218,8 +218,8 @@ impl Delegations {
     }
 
     /// See [`DelegationCache::run_across`].
-    pub fn run_across(&self, ino: InodeId, cred: &Cred, op: &MutateOp) -> LocalResult {
-        self.run_by(op, |core, now| core.run_across(ino, cred, op, now))
+    pub fn run_across(&self, is_valid: impl Fn(ShardId) -> bool, cred: &Cred, op: &MutateOp) -> LocalResult {
+        self.run_by(op, |core, now| core.run_across(is_valid, cred, op, now))
     }
 
     fn run_by(&self, op: &MutateOp, run: impl FnOnce(&mut DelegationCache, u64) -> LocalResult) -> LocalResult {
@@ -476,7 +476,7 @@ impl Delegations {
     }
 
     /// See [`DelegationCache::begin_files`].
-    pub fn begin_files(&self, wanted: InodeId, may: impl Fn(InodeId) -> bool) -> Option<Vec<InodeId>> {
+    pub fn begin_files(&self, wanted: (InodeId, Purpose), may: impl Fn(InodeId) -> bool) -> Option<Vec<InodeId>> {
         let now = self.now();
         self.lock().core.begin_files(wanted, self.mirror_limit_bytes, now, may)
     }
@@ -485,12 +485,19 @@ impl Delegations {
     pub fn end_files(
         &self,
         of: ((FsId, SessionId), u16),
-        reply: (Timestamp, &[AcquiredFile]),
-        may: impl Fn(InodeId) -> bool,
-    ) -> bool {
+        reply: (Timestamp, &[AcquiredFile], &[Owner]),
+        checks: (impl Fn(InodeId) -> bool, impl Fn(InodeId) -> bool, bool),
+    ) {
         let now = self.now();
-        let acquired = self.lock().core.end_files(of, reply, may, now);
-        acquired.inspect_err(|error| tracing::error!(%error, "cannot install acquired files")).unwrap_or(false)
+        if let Err(error) = self.lock().core.end_files(of, reply, checks, now) {
+            tracing::error!(%error, "cannot install acquired files");
+        }
+    }
+
+    /// See [`DelegationCache::directories_around`].
+    pub fn directories_around(&self, wanted: InodeId) -> Option<Vec<InodeId>> {
+        let now = self.now();
+        self.lock().core.directories_around(wanted, now)
     }
 
     /// See [`DelegationCache::begin_subtrees`].
@@ -514,6 +521,17 @@ impl Delegations {
     /// See [`DelegationCache::spread_below`].
     pub fn spread_below(&self, dir: InodeId) {
         self.lock().core.spread_below(dir);
+    }
+
+    /// See [`DelegationCache::begin_split`].
+    pub fn begin_split(&self, op: &MutateOp) -> Option<(InodeId, forebay_wire::meta::SplitReason)> {
+        let now = self.now();
+        self.state.lock().core.begin_split(op, now)
+    }
+
+    /// See [`DelegationCache::end_split`].
+    pub fn end_split(&self) {
+        self.state.lock().core.end_split();
     }
 
     /// See [`DelegationCache::limit_totals`].

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use forebay_cache::{SparseMutex, merge_attrs};
 use forebay_meta::listing::{NextReads, Page, PartRead, Walk};
 use forebay_types::{Attr, Cred, Errno, InodeId};
+use forebay_wire::level::Level;
 use forebay_wire::meta::{DirEntry, Layout, MetaAnswer, MetaError, MetaReply, ReadOp};
 
 use crate::ClientError;
@@ -20,6 +21,11 @@ impl PartitionMap {
     /// A directory's layout, if it is known to be split.
     pub fn layout(&self, dir: InodeId) -> Option<Arc<Layout>> {
         self.0.if_used(|map| map.layout(dir))
+    }
+
+    /// See [`forebay_cache::PartitionMap::settled_layout`].
+    pub fn settled_layout(&self, first: &Attr) -> Option<Arc<Layout>> {
+        self.0.if_used(|map| map.settled_layout(first))
     }
 
     /// A directory's partitions, except the first.
@@ -40,6 +46,14 @@ impl PartitionMap {
     /// See [`forebay_cache::PartitionMap::is_being_split`].
     pub fn is_being_split(&self, dir: InodeId) -> bool {
         self.0.if_used(|map| map.is_being_split(dir))
+    }
+}
+
+/// Returns `None` for a partition that was removed with its directory.
+fn unless_removed(fetched: Result<Attr, ClientError>) -> Result<Option<Attr>, ClientError> {
+    match fetched {
+        Err(ClientError::Posix(Errno::NoEntry)) => Ok(None),
+        fetched => fetched.map(Some),
     }
 }
 
@@ -114,10 +128,34 @@ impl NamespaceReader {
         if first.parts == 0 { Ok(first) } else { Box::pin(self.with_others(first)).await }
     }
 
-    async fn with_others(&self, first: Attr) -> Result<Attr, ClientError> {
-        let known = self.shards.leases.parts.layout(first.ino);
-        let layout = if known.is_some() { known } else { self.learn_layout(first.ino).await? };
-        let Some(layout) = layout else { return Ok(first) };
+    async fn with_others(&self, mut first: Attr) -> Result<Attr, ClientError> {
+        let (parts, dir, mut attempts) = (&self.shards.leases.parts, first.ino, self.shards.cluster.retry_budget());
+        let layout = loop {
+            if let Some(layout) = parts.settled_layout(&first) {
+                break layout;
+            }
+            let known = parts.layout(dir).filter(|layout| layout.until.is_none());
+            let layout = if known.is_some() { known } else { self.learn_layout(dir).await? };
+            let Some(layout) = layout else { return Ok(first) };
+            let Some(until) = &layout.until else {
+                let Some(settled) = self.attr_from_shard(dir, ReadOp::GetAttr { ino: dir }).await? else {
+                    return Ok(first);
+                };
+                parts.0.lock().settle(&settled);
+                self.note_shown(&settled);
+                first = if settled.version > first.version { settled } else { first };
+                break layout;
+            };
+            if self.shards.cluster.level() < Level::FIVE {
+                break layout;
+            }
+            let ask = |&part: &InodeId| self.attr_from_shard(part, ReadOp::PartAttr { part, until: until.clone() });
+            match futures::future::try_join_all(Vec::from_iter(layout.parts.iter().map(ask))).await {
+                Ok(all) => return Ok(merge_attrs(all[0].unwrap_or(first), all.into_iter().skip(1).flatten())),
+                Err(error @ ClientError::Split { .. }) => attempts.pause(error).await?,
+                Err(error) => return Err(error),
+            }
+        };
         let others = layout.parts.iter().skip(1).map(|part| self.attr_of_part(*part));
         let others = futures::future::try_join_all(others).await?;
         Ok(merge_attrs(first, others.into_iter().flatten()))
@@ -127,16 +165,14 @@ impl NamespaceReader {
         if let Some(attr) = self.shards.leases.attr(ino) {
             return Ok(Some(attr));
         }
-        let fetched = match self.attr_in_burst(ino).await {
-            Some(found) => found,
-            None => self.shards.read(ino.shard(), &Cred::ROOT, ReadOp::GetAttr { ino }).await.and_then(expect_attr),
-        };
-        match fetched {
-            Ok(attr) => Ok(Some(attr)),
-            // The partition was removed with its directory.
-            Err(ClientError::Posix(Errno::NoEntry)) => Ok(None),
-            Err(error) => Err(error),
+        match self.attr_in_burst(ino).await {
+            Some(found) => unless_removed(found),
+            None => self.attr_from_shard(ino, ReadOp::GetAttr { ino }).await,
         }
+    }
+
+    async fn attr_from_shard(&self, part: InodeId, op: ReadOp) -> Result<Option<Attr>, ClientError> {
+        unless_removed(self.shards.read(part.shard(), &Cred::ROOT, op).await.and_then(expect_attr))
     }
 
     /// Invalidates a directory's other partitions after this client changed the directory.

@@ -185,6 +185,14 @@ fn may_reveal<K: Kv>(shard: &Shard<K>, table: &mut LeaseTable, now: u64, by: Req
     true
 }
 
+/// The inodes that the [moving](LeaseTable::begin_moving) names of one directory, or of all, refer to now. A request has
+/// claimed only those that it found, but will remove these, with whatever a client does to them locally.
+fn moving_inodes<K: Kv>(shard: &Shard<K>, table: &LeaseTable, fs: FsId, dir: Option<InodeId>) -> BTreeSet<InodeId> {
+    let dirs = table.moving().filter(|((of, at), _)| *of == fs && dir.is_none_or(|dir| dir == *at));
+    let names = dirs.flat_map(|((_, at), names)| names.iter().map(move |name| (*at, name)));
+    names.filter_map(|(at, name)| shard.find(fs, at, name).ok()?).map(|(ino, _)| ino).collect()
+}
+
 /// Takes the exclusive leases that `op` asks for. It breaks with a refusal, or with `None` if the read must wait.
 fn take_exclusive<K: Kv>(
     shard: &Shard<K>,
@@ -198,7 +206,10 @@ fn take_exclusive<K: Kv>(
         && here(dir)
     {
         match shard.may_delegate(by.fs, *dir) {
-            Ok(parent) if table.is_moving((by.fs, parent)) => return Break(None),
+            Ok(_) if table.spreads_subdirectories((by.fs, *dir), by.session, now) => {
+                return Break(Some(MetaReply::Error(Errno::Again.into()).into()));
+            }
+            Ok(parent) if moving_inodes(shard, table, by.fs, Some(parent)).contains(dir) => return Break(None),
             Ok(_) => {}
             Err(error) => return Break(Some(MetaReply::Error(error).into())),
         }
@@ -217,9 +228,9 @@ fn take_exclusive<K: Kv>(
             return Break(None);
         }
     }
-    if let ReadOp::Acquire { inodes } = op
+    if let ReadOp::Acquire { inodes, with_extents } = op
         && let Some(&ino) = inodes.first().filter(|ino| here(ino))
-        && shard.may_acquire(by.fs, ino)
+        && shard.may_acquire(by.fs, ino, *with_extents)
     {
         table.end_own_contention((by.fs, ino), by.session, now);
         if table.exclusive((by.fs, ino), by.session, LeasePriority::UnlessContended, now) == Exclusive::Wait {
@@ -476,8 +487,10 @@ impl<K: Kv> GrantBuilder<'_, K> {
                 }
             }
             (MetaReply::Adopted(files), _) => self.for_adoption(files)?,
-            (MetaReply::Acquired { now, files }, _) => {
+            (MetaReply::Acquired { now, files, .. }, _) => {
                 *now = wall;
+                let moving = moving_inodes(self.shard, self.table, self.fs, None);
+                files.retain(|file| !moving.contains(&file.ino) || is_planted("overtaken-removals"));
                 for file in std::mem::take(files) {
                     files.extend(self.exclusive_or_nothing(file.ino)?.then_some(file));
                 }
@@ -489,6 +502,7 @@ impl<K: Kv> GrantBuilder<'_, K> {
                 ReadOp::Close { .. }
                 | ReadOp::CloseAll { .. }
                 | ReadOp::Statfs
+                | ReadOp::PartAttr { .. }
                 | ReadOp::Register { .. }
                 | ReadOp::Fsck(_),
             ) => {}

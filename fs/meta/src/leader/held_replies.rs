@@ -92,6 +92,11 @@ impl LeaderLeases {
         if !applied.changed.is_empty() || applied.reply.is_none() {
             self.table.missed.record(input);
         }
+        if let Input::Mutate(mutation) = input
+            && let MutateOp::Mkdir { parent, .. } = mutation.op
+        {
+            self.table.note_subdirectory((mutation.fs, parent), mutation.id.session, now_ns);
+        }
         if rearranges_names(input) {
             self.table.end_era();
         }

@@ -27,6 +27,7 @@
 //! another session's lease still covers the old state. Every wait ends when the leases it waits for expire.
 
 mod closes;
+mod crowds;
 mod eviction;
 mod flush;
 mod holders;
@@ -42,6 +43,7 @@ mod unsent;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use forebay_types::{FsId, InodeId, LeaseMode, SessionId, limits};
 use forebay_wire::lease::Revoke;
 
@@ -125,8 +127,9 @@ pub struct LeaseTable {
     tidied_at: Nanos,
     /// Inodes that changed while a short TTL was outstanding, and when that TTL expires.
     outlived: BTreeMap<Inode, Nanos>,
-    /// The number of in-flight mutations that rename or remove an entry by name, per directory.
-    moving: BTreeMap<Inode, u32>,
+    /// The names in each directory that in-flight requests rename or remove, once for each request.
+    moving: BTreeMap<Inode, Vec<Bytes>>,
+    crowds: crowds::Crowds,
 }
 
 #[derive(Debug)]
@@ -215,6 +218,7 @@ impl LeaseTable {
         if now >= self.tidied_at + LEASE_NS {
             self.tidied_at = now;
             self.inodes.retain(|_, leases| !leases.is_idle(now));
+            self.crowds.expire(now);
         }
         late
     }
@@ -482,26 +486,27 @@ impl LeaseTable {
         self.members.get(&session).map_or(0, |member| member.told)
     }
 
-    /// Records an in-flight mutation that renames or removes an entry of `dir` by name. Call this before looking the
-    /// name up. Until [`Self::end_moving`], no subdirectory of `dir`, such as one created meanwhile, becomes delegated.
-    pub fn begin_moving(&mut self, dir: Inode) {
-        *self.moving.entry(dir).or_default() += 1;
+    /// Records an in-flight request that renames or removes a name. Call this before looking the name up. Until
+    /// [`Self::end_moving`], an inode that gets this name meanwhile is neither delegated nor acquired.
+    pub fn begin_moving(&mut self, dir: Inode, name: Bytes) {
+        self.moving.entry(dir).or_default().push(name);
     }
 
-    /// Ends [`Self::begin_moving`]: the mutation was applied or never will be.
-    pub fn end_moving(&mut self, dir: Inode) {
-        if let Some(count) = self.moving.get_mut(&dir) {
-            *count -= 1;
-            if *count == 0 {
-                self.moving.remove(&dir);
-                self.note_inode(dir);
-            }
+    /// Ends [`Self::begin_moving`]: the request was applied or never will be.
+    pub fn end_moving(&mut self, dir: Inode, name: &[u8]) {
+        let Some(names) = self.moving.get_mut(&dir) else { return };
+        if let Some(at) = names.iter().position(|it| it == name) {
+            names.swap_remove(at);
         }
+        if names.is_empty() {
+            self.moving.remove(&dir);
+        }
+        self.note_inode(dir);
     }
 
-    /// Whether an in-flight mutation may rename or remove an entry of the directory.
-    pub fn is_moving(&self, dir: Inode) -> bool {
-        self.moving.contains_key(&dir)
+    /// The names that in-flight requests rename or remove, by directory.
+    pub(crate) fn moving(&self) -> impl Iterator<Item = (&Inode, &Vec<Bytes>)> {
+        self.moving.iter()
     }
 
     /// Whether a session is registered.

@@ -18,8 +18,8 @@
 //! A partition counts neither as an inode nor against any quota; its directory does.
 
 use bytes::Bytes;
-use forebay_env::Pair;
-use forebay_types::{Errno, FileKind, FsId, InodeId, ShardId, Timestamp};
+use forebay_env::{Kv, Pair};
+use forebay_types::{Attr, Errno, FileKind, FsId, InodeId, ShardId, Timestamp};
 use forebay_wire::meta::split::{FIRST_PART_COOKIE, PARTS_MAX, part_of};
 use forebay_wire::meta::{Layout, MetaError, MetaReply, MovedName, PartFacts, TxnId};
 use serde::{Deserialize, Serialize};
@@ -29,6 +29,7 @@ use crate::key::Range;
 use crate::namespace::access::Inherited;
 use crate::namespace::dir::{self, NewInode};
 use crate::record::{Dentry, Inode, decode};
+use crate::shard::Shard;
 use crate::tx::Tx;
 use crate::txn::{self, Plan};
 
@@ -150,6 +151,32 @@ impl Inode {
     }
 }
 
+/// How far the split of a directory has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SplitProgress {
+    /// It has not begun.
+    Unsplit {
+        /// The directory's size.
+        entries: u64,
+    },
+    /// Partitions are being created or filled.
+    Running,
+    /// All entries are in their partitions.
+    Complete,
+}
+
+impl<K: Kv> Shard<K> {
+    /// The progress of a directory's split, or `None` if the directory is gone.
+    pub fn split_progress(&self, fs: FsId, dir: InodeId) -> Result<Option<SplitProgress>, MetaError> {
+        let inode = self.view(Timestamp::default()).inode(fs, dir)?;
+        Ok(inode.map(|inode| match inode.names {
+            Names::Whole => SplitProgress::Unsplit { entries: inode.attr.size },
+            _ if inode.is_being_split() => SplitProgress::Running,
+            _ => SplitProgress::Complete,
+        }))
+    }
+}
+
 /// The number of partitions per split directory in a cluster of `shard_count` shards.
 pub fn parts_of(shard_count: u16) -> u16 {
     shard_count.checked_next_power_of_two().unwrap_or(MAX_PARTS).clamp(MIN_PARTS, MAX_PARTS)
@@ -204,9 +231,10 @@ pub(crate) fn begin(tx: &mut Tx<'_>, fs: FsId, dir: InodeId, parts: u16, thresho
     if !fits || inode.next_cookie >= FIRST_PART_COOKIE - COOKIES_KEPT || crate::ops::purge::has_begun(tx, fs)? {
         return Ok(MetaReply::Done);
     }
+    let is_unconditional = tx.is_level_five && threshold == 0;
     let known = match &inode.names {
         // It has shrunk since, perhaps in the same batch of a client's log that took it over the threshold.
-        Names::Whole if inode.attr.size <= threshold => return Ok(MetaReply::Done),
+        Names::Whole if inode.attr.size <= threshold && !is_unconditional => return Ok(MetaReply::Done),
         Names::Whole if (2..=PARTS_MAX).contains(&parts) && tx.shard_count > 1 => Vec::new(),
         Names::Split(split) if split.until.is_some() && split.txn.is_none() => split.parts.clone(),
         _ => return Ok(MetaReply::Done),
@@ -335,6 +363,25 @@ pub(crate) fn window(tx: &Tx<'_>, fs: FsId, dir: InodeId, split: &Split) -> Resu
         }
     }
     Ok(names)
+}
+
+/// A partition's attributes for a client that counts the names from `until` on in the directory itself.
+pub(crate) fn part_attr(tx: &Tx<'_>, fs: FsId, part: &Inode, until: &Bytes) -> Result<Attr, Fault> {
+    let (mut attr, moved_on) = (part.attr, MetaError::Split { dir: part.home() });
+    if !part.is_part() {
+        let is_current = part.split().is_some_and(|split| split.until.as_ref() == Some(until));
+        return if is_current { Ok(attr) } else { Err(moved_on.into()) };
+    }
+    let copies = tx.scan(&rows(tx, b'D', fs, attr.ino, until, &Bound::End), SPLIT_WINDOW + 1)?;
+    if copies.len() > SPLIT_WINDOW {
+        return Err(moved_on.into());
+    }
+    for (_, value) in copies {
+        let Dentry { kind, .. } = decode("dentry", &value)?;
+        attr.size = attr.size.saturating_sub(1);
+        attr.nlink = attr.nlink.saturating_sub(u32::from(kind == FileKind::Directory));
+    }
+    Ok(attr)
 }
 
 /// Inserts moved entries into a partition. Times are unchanged, because the directory as a whole has not changed.

@@ -29,6 +29,7 @@ impl View<'_> {
             | ReadOp::ReadPart { .. }
             | ReadOp::ReadSorted { .. }
             | ReadOp::Layout { .. }
+            | ReadOp::PartAttr { .. }
             | ReadOp::ReadLink { .. }
             | ReadOp::GetXattr { .. }
             | ReadOp::ListXattr { .. }

@@ -7,7 +7,7 @@ mod split;
 use std::sync::Arc;
 use std::time::Duration;
 
-use forebay_meta::touch::{directory_of, is_commit, unlinked, unlinked_by_step, written};
+use forebay_meta::touch::{directory_of, is_commit, moved, unlinked, unlinked_by_step, written};
 use forebay_meta::{
     Claim, EarlyRead, HOST_SESSION, HeldReply, Input, MutationContext, PendingFlushes, Requester, ShardError,
     can_propose, finish_read,
@@ -15,7 +15,7 @@ use forebay_meta::{
 use forebay_types::{Cred, Errno, FsId, InodeId, SessionId, is_planted};
 use forebay_wire::meta::{
     LeaseReclaim, LocksHeld, MetaAnswer, MetaCall, MetaError, MetaReply, MetaRequest, MutateOp, Mutation, OpenInode,
-    PeerAction, PeerStep, ReadOp,
+    PeerAction, PeerStep, ReadOp, RenameHow,
 };
 
 use super::late_receipts::SearchDelay;
@@ -52,6 +52,7 @@ impl Metadata {
                         }
                         ReadOp::CloseAll { .. } if is_planted("lost-closes") => MetaReply::Done.into(),
                         ReadOp::Fsck(question) => self.fsck(&served, &reader, question).await.into(),
+                        ReadOp::Split { dir, reason } => self.split_for(&served, &reader, dir, reason).await,
                         op => self.read(&served, &reader, &op).await,
                     }
                 }
@@ -246,12 +247,19 @@ impl Metadata {
         if delay.as_ref().is_some_and(|delay| delay.term != Some(claims.term)) {
             return MetaReply::Error(MetaError::Busy).into();
         }
-        claims.begin_moving(&mutation.op);
+        let is_rmdir = matches!(mutation.op, MutateOp::Rmdir { .. });
+        let names = if is_rmdir { moved(&mutation.op) } else { unlinked(&mutation.op) };
+        claims.begin_moving(&names);
         let below = match self.claim_directories_below(served, fs, &mutation.op).await {
             Ok(below) => below,
             Err(error) => return MetaReply::Error(error).into(),
         };
-        let files = match self.claim_files(served, fs, id.session, Vec::new(), unlinked(&mutation.op)).await {
+        // Its entry may be on another shard, and no step brings it here.
+        let exchanged = match &mutation.op {
+            MutateOp::Rename { how: RenameHow::Exchange, expected, .. } => Vec::from_iter(expected.first().copied()),
+            _ => Vec::new(),
+        };
+        let files = match self.claim_files(served, fs, id.session, exchanged, names).await {
             Ok(files) => files,
             Err(error) => return MetaReply::Error(error).into(),
         };
@@ -301,7 +309,7 @@ impl Metadata {
         };
         let claims =
             self.claim(served, step.fs, by, Vec::from_iter(named.filter(|ino| ino.shard() == served.id))).await;
-        let claims = match claims {
+        let mut claims = match claims {
             Ok(claims) => claims,
             Err(error) => return MetaReply::Error(error),
         };
@@ -309,6 +317,7 @@ impl Metadata {
             PeerAction::PlaceName(new) => vec![(new.parent, &new.name[..])],
             _ => Vec::new(),
         };
+        claims.begin_moving(&replaced);
         let files = match self.claim_files(served, step.fs, step.author, unlinked_by_step(&step.action), replaced).await
         {
             Ok(files) => files,

@@ -23,7 +23,7 @@ use super::driver::Replacement;
 use super::lead::LeaderLease;
 use super::leases::{LeaseAccount, SharedLeaderState};
 use super::wants::QuotaDemands;
-use super::{AnyShard, CONTENDED_SPLIT_DIVISOR, read_lock};
+use super::{AnyShard, read_lock};
 use crate::host::clock::Clock;
 use crate::metadata::placement::MapPlacement;
 
@@ -249,12 +249,12 @@ impl Replica {
         let mut opens = self.served.opens();
         let prepared = read_lock(&self.served.shard).prepare(clock.wall(), placement, &mut opens, input);
         let entry = match prepared {
-            // This host proposes a split only above the threshold, or for a smaller directory that is contended.
             Ok(entry) => {
                 let quiet_accesses =
                     matches!(&entry.input, Input::Mutate(it) if matches!(it.op, MutateOp::AccessedAll { .. }));
                 Entry {
-                    split_above: entry.split_above.map(|names| names / CONTENDED_SPLIT_DIVISOR),
+                    // The caller has checked the size, which depends on the reason for the split.
+                    split_above: entry.split_above.map(|_| 0),
                     quiet_accesses,
                     is_level_five: level >= Level::FIVE,
                     ..entry

@@ -17,6 +17,8 @@ impl ReadOp {
             | Self::ReadPart { part: ino, .. }
             | Self::ReadSorted { part: ino, .. }
             | Self::Layout { dir: ino }
+            | Self::Split { dir: ino, .. }
+            | Self::PartAttr { part: ino, .. }
             | Self::Permissions { dir: ino }
             | Self::GetAttr { ino }
             | Self::ReadLink { ino }

@@ -267,10 +267,10 @@ pub enum ReadOp {
         /// The directories to start from.
         dirs: Vec<InodeId>,
     },
-    /// The same walk for a caller that is removing those directories: [`Self::Delegate`] and [`Self::Adopt`] of whatever no
+    /// The same walk for a caller that is changing those directories: [`Self::Delegate`] and [`Self::Adopt`] of whatever no
     /// other session has a lease on. Returns [`MetaReply::Delegations`].
     DelegateSubtrees {
-        /// The directories to start from.
+        /// The directories to start from. Other inodes are skipped, and so are those with another owner than the first.
         dirs: Vec<InodeId>,
     },
     /// Check that no other node's use of a file excludes the caller's. The leader [asks](crate::lease::users_of) the
@@ -285,7 +285,33 @@ pub enum ReadOp {
     Acquire {
         /// At most [`forebay_types::limits::INODES_PER_ADOPTION`]. They need not exist.
         inodes: Vec<InodeId>,
+        /// Whether the files must come with their extents. Those that have too many, or cold ones, are then left out.
+        with_extents: bool,
     },
+    /// Have a directory that the caller may write split, and wait for that. Fails with
+    /// [`MetaError::Split`](super::MetaError::Split) once it is, and returns [`MetaReply::Done`] if it stays whole.
+    Split {
+        dir: InodeId,
+        /// Why the client asks.
+        reason: SplitReason,
+    },
+    /// [`Self::GetAttr`] of a partition whose directory is being split, without a lease. It does not count the copies of
+    /// entries that the first partition still has. Fails with [`MetaError::Split`](super::MetaError::Split) if the
+    /// split has moved on.
+    PartAttr {
+        part: InodeId,
+        /// The [`Layout::until`](super::Layout::until) that the caller knows.
+        until: Bytes,
+    },
+}
+
+/// Why a client asks for a directory to be split.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum SplitReason {
+    /// The client is building a large tree in its subdirectories.
+    Tree,
+    /// The client is about to write large files there. It takes several such clients.
+    LargeFiles,
 }
 
 /// The most entries, with `.` and `..`, that a walk of subtrees returns.

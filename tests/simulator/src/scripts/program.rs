@@ -4,10 +4,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use forebay_client::{ClientError, Filesystem, SnapshotReader};
+use forebay_client::{Allocation, ClientError, Filesystem, SnapshotReader};
 use forebay_simulated_os::{self as os, Machine};
-use forebay_types::{Attr, Cred, Errno, FileKind, FileLock, InodeId, LockKind, LockMode};
-use forebay_wire::meta::{DirEntry, NewNode, RenameHow, SetAttr};
+use forebay_types::{Attr, ByteRange, Cred, Errno, FileKind, FileLock, InodeId, LockKind, LockMode, Timestamp};
+use forebay_wire::meta::{DirEntry, NewNode, RenameHow, SetAttr, SetTime, XattrWhen};
 
 use super::history::{Call, Lock, NEVER, NOTHING, Register, SOMETHING, Write, check_leases, history};
 use super::text::{number, seconds};
@@ -15,6 +15,10 @@ use crate::model::model;
 
 const ROOT: &Cred = &Cred::ROOT;
 const FIRST_MODE: u16 = 0o644;
+const FIRST_DIRECTORY_MODE: u16 = 0o777;
+/// Marks the times that `utime` sets.
+const UTIME_NANOS: u32 = 999_999_937;
+const XATTR: &[u8] = b"user.script";
 /// A client prefetches no listing for a smaller page.
 const PAGE: u32 = 256;
 
@@ -57,16 +61,26 @@ fn read(call: &Call, register: Register, value: u64) {
 
 fn saw(call: &Call, place: &Place, attr: &Attr) {
     read(call, name_at(place), attr.ino.0);
-    if attr.kind == FileKind::Regular {
-        read(call, Register::Mode(attr.ino), if attr.mode == FIRST_MODE { NOTHING } else { attr.mode.into() });
-    }
+    let is_first = [FIRST_MODE, FIRST_DIRECTORY_MODE].contains(&attr.mode);
+    read(call, Register::Mode(attr.ino), if is_first { NOTHING } else { attr.mode.into() });
+    read(call, Register::Owner(attr.ino), attr.uid.into());
+    let time = if attr.atime.nanos == UTIME_NANOS { attr.atime.secs as u64 } else { NOTHING };
+    read(call, Register::AccessTime(attr.ino), time);
 }
 
 fn check_leases_of(register: &Register) {
     match *register {
-        Register::Name(ino, _) | Register::Mode(ino) => check_leases(ino, 0),
+        Register::Name(ino, _)
+        | Register::Mode(ino)
+        | Register::Owner(ino)
+        | Register::AccessTime(ino)
+        | Register::Xattr(ino) => check_leases(ino, 0),
         Register::Word(ino, offset) => check_leases(ino, offset),
     }
+}
+
+fn word(bytes: &[u8]) -> u64 {
+    bytes.iter().rfold(0, |value, byte| (value << 8) | u64::from(*byte))
 }
 
 fn unique() -> u64 {
@@ -107,13 +121,24 @@ impl Program<'_> {
                 let (call, result) = self.call(fs.link(ROOT, ino, to.0, to.1.as_bytes())).await;
                 self.changed(&call, result, vec![(name_at(&to), Some(NOTHING), ino.0)]).map(drop)
             }
-            ["chmod", path] => {
-                let (ino, mode) = (self.file(path).await?, 1 + unique() % 0o377);
-                let set = SetAttr { mode: Some(mode as u16), ..SetAttr::default() };
-                let (call, result) = self.call(fs.set(ROOT, ino, set)).await;
-                self.changed(&call, result, vec![(Register::Mode(ino), None, mode)]).map(drop)
-            }
+            [verb @ ("chmod" | "chown" | "utime"), path] => self.set(verb, self.resolve(path).await?.ino).await,
+            [verb @ ("setxattr" | "getxattr" | "removexattr"), path] => self.xattr(verb, self.file(path).await?).await,
             ["touch", path] => self.touch(path).await,
+            ["fill", path, count] => {
+                let dir = self.directory(path).await?;
+                for n in 0..number::<u32>(count) {
+                    self.make(false, &(dir, n.to_string())).await?;
+                }
+                Ok(())
+            }
+            // The history does not have these bytes, which start after the first MiB.
+            ["stream", path, mib] => {
+                let ino = self.open(path, true).await?;
+                for at in 1..=number::<u64>(mib) {
+                    fs.write(ino, at << 20, vec![7; 1 << 20].into()).await?;
+                }
+                self.close(&self.key(path)).await
+            }
             ["open", path] => self.open(path, true).await.map(drop),
             ["read", path, offset] => {
                 let ino = self.open(path, false).await?;
@@ -124,6 +149,20 @@ impl Program<'_> {
                 let (ino, offset, value) = (self.open(path, true).await?, number(offset), unique());
                 let (call, result) = self.call(fs.write(ino, offset, value.to_le_bytes().to_vec().into())).await;
                 self.need(self.changed(&call, result, vec![(Register::Word(ino, offset), None, value)]));
+                Ok(())
+            }
+            // The size is the offset of the first of the words that it removes.
+            ["truncate", path, ref offsets @ ..] => {
+                let (ino, offsets) =
+                    (self.file(path).await?, Vec::from_iter(offsets.iter().map(|it| number::<u64>(it))));
+                let set = SetAttr { size: offsets.first().copied(), ..SetAttr::default() };
+                let (call, result) = self.call(fs.set(ROOT, ino, set)).await;
+                let effects = offsets.into_iter().map(|offset| (Register::Word(ino, offset), None, NOTHING));
+                self.changed(&call, result, effects.collect()).map(drop)
+            }
+            ["allocate", path, len] => {
+                let (ino, how) = (self.open(path, true).await?, Allocation { zero: false, keep_size: false });
+                self.need(Box::pin(fs.fallocate(ino, ByteRange::new(0, number(len)), how, false)).await);
                 Ok(())
             }
             ["lock", path, "shared", wait] => self.lock(path, LockMode::Shared, seconds(wait)).await,
@@ -223,7 +262,7 @@ impl Program<'_> {
         let (dir, name) = (place.0, place.1.as_bytes());
         let make = async {
             match is_directory {
-                true => self.fs.mkdir(ROOT, dir, name, 0o777).await,
+                true => self.fs.mkdir(ROOT, dir, name, FIRST_DIRECTORY_MODE).await,
                 false => self.fs.create(ROOT, dir, name, NewNode::File, FIRST_MODE, true).await.map(|it| it.attr),
             }
         };
@@ -250,6 +289,49 @@ impl Program<'_> {
             async { if is_directory { fs.rmdir(ROOT, dir, name).await } else { fs.unlink(ROOT, dir, name).await } };
         let (call, result) = self.call(remove).await;
         self.changed(&call, result, vec![(name_at(place), Some(SOMETHING), NOTHING)])
+    }
+
+    async fn set(&self, verb: &str, ino: InodeId) -> Done {
+        let (mut set, mut value) = (SetAttr::default(), 1 + unique());
+        let register = match verb {
+            "chmod" => {
+                value = 1 + value % 0o377;
+                set.mode = Some(value as u16);
+                Register::Mode(ino)
+            }
+            "chown" => {
+                set.uid = Some(value as u32);
+                Register::Owner(ino)
+            }
+            _ => {
+                set.atime = Some(SetTime::At(Timestamp { secs: value as i64, nanos: UTIME_NANOS }));
+                Register::AccessTime(ino)
+            }
+        };
+        let (call, result) = self.call(self.fs.set(ROOT, ino, set)).await;
+        self.changed(&call, result, vec![(register, None, value)]).map(drop)
+    }
+
+    async fn xattr(&self, verb: &str, ino: InodeId) -> Done {
+        let (fs, register, value) = (self.fs, Register::Xattr(ino), 1 + unique());
+        let work = async {
+            match verb {
+                "getxattr" => fs.getxattr(ROOT, ino, XATTR).await.map(Some),
+                "setxattr" => {
+                    fs.setxattr(ROOT, ino, XATTR, &value.to_le_bytes(), XattrWhen::Always).await.map(|()| None)
+                }
+                _ => fs.removexattr(ROOT, ino, XATTR).await.map(|()| None),
+            }
+        };
+        match self.call(work).await {
+            (call, Ok(Some(found))) => read(&call, register, word(&found)),
+            (call, Err(ClientError::Posix(Errno::NoData))) => read(&call, register, NOTHING),
+            (_, Err(error)) if verb == "getxattr" => return Err(error),
+            (call, result) => {
+                self.changed(&call, result, vec![(register, None, if verb == "setxattr" { value } else { NOTHING })])?;
+            }
+        }
+        Ok(())
     }
 
     /// The two names must not be links of one file.
@@ -355,8 +437,7 @@ impl Program<'_> {
 
     pub async fn read_word(&self, ino: InodeId, offset: u64) -> Done {
         let (call, bytes) = self.call(self.fs.read(ino, offset, 8)).await;
-        let value = bytes?.iter().rfold(0_u64, |value, byte| (value << 8) | u64::from(*byte));
-        read(&call, Register::Word(ino, offset), value);
+        read(&call, Register::Word(ino, offset), word(&bytes?));
         Ok(())
     }
 
