@@ -16,6 +16,8 @@ const STREAM_WRITE_BYTES: usize = limits::PAYLOAD_MAX_BYTES;
 /// The writes of streams start a flush when they have this many bytes, or this long after the previous start.
 const FLUSH_BYTES: usize = 4 << 20;
 pub(super) const FLUSH_INTERVAL: Duration = Duration::from_millis(2);
+/// That interval while further writes are in flight, which can share the flush.
+const BUSY_FLUSH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The core's writes that one device write has.
 #[derive(Default)]
@@ -52,6 +54,7 @@ pub(super) fn join(writes: &mut Vec<DeviceWrite>, number: u64, at: u64, head: &[
 #[derive(Default)]
 pub(super) struct FlushPacer {
     completed: Records,
+    in_flight: usize,
     /// The number of the last small write. It becomes durable only with all earlier writes.
     urgent_upto: u64,
     released_at: Option<Instant>,
@@ -59,12 +62,15 @@ pub(super) struct FlushPacer {
 
 impl FlushPacer {
     pub fn begin(&mut self, records: &Records) {
+        self.in_flight += 1;
         if records.bytes < STREAM_WRITE_BYTES {
             self.urgent_upto = records.numbers.iter().copied().fold(self.urgent_upto, u64::max);
         }
     }
 
+    /// A write that fails is not reported here, and none follows it.
     pub fn complete(&mut self, records: Records) {
+        self.in_flight -= 1;
         self.completed.numbers.extend(records.numbers);
         self.completed.bytes += records.bytes;
     }
@@ -73,7 +79,8 @@ impl FlushPacer {
     pub fn delay(&self, now: Instant) -> Option<Duration> {
         let is_due = *self.completed.numbers.iter().min()? <= self.urgent_upto || self.completed.bytes >= FLUSH_BYTES;
         let since = self.released_at.filter(|_| !is_due);
-        Some(since.map_or(Duration::ZERO, |since| (since + FLUSH_INTERVAL).saturating_duration_since(now)))
+        let interval = if self.in_flight > 0 { BUSY_FLUSH_INTERVAL } else { FLUSH_INTERVAL };
+        Some(since.map_or(Duration::ZERO, |since| (since + interval).saturating_duration_since(now)))
     }
 
     /// Returns the writes to report now. The lowest number is last: the core starts its flush only then, for all.
@@ -87,3 +94,7 @@ impl FlushPacer {
         numbers
     }
 }
+
+#[cfg(test)]
+#[path = "writes_tests.rs"]
+mod tests;
