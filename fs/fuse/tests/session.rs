@@ -338,6 +338,20 @@ fn pollers() -> Vec<PathBuf> {
     threads.filter(|thread| status(thread, "Name") == "fuse-poller").collect()
 }
 
+/// The calls with which the polling threads have read.
+fn read_calls() -> u64 {
+    let calls = |thread: &PathBuf| {
+        let counts = fs::read_to_string(thread.join("io")).unwrap();
+        counts.lines().find_map(|line| line.strip_prefix("syscr: ")).unwrap().parse::<u64>().unwrap()
+    };
+    pollers().iter().map(calls).sum()
+}
+
+fn pinned_pollers() -> usize {
+    let all = status(Path::new("/proc/self"), "Cpus_allowed_list");
+    pollers().iter().filter(|thread| status(thread, "Cpus_allowed_list") != all).count()
+}
+
 fn voluntary_switches() -> u64 {
     pollers().iter().map(|thread| status(thread, "voluntary_ctxt_switches").parse::<u64>().unwrap()).sum()
 }
@@ -351,21 +365,21 @@ fn cpu_ticks() -> u64 {
     pollers().iter().map(ticks).sum()
 }
 
-/// Runs `check` on a mount with two polling lanes, and gives it a function that causes one READ.
-async fn with_pollers(idle: Duration, check: impl FnOnce(&dyn Fn())) {
+/// Runs `check` on a mount with three lanes, two of which may poll. Its functions cause a GETATTR and a READ.
+async fn with_pollers(idle: Duration, check: impl FnOnce(&dyn Fn(), &dyn Fn())) {
     let allowed = sched_getaffinity(Pid::from_raw(0)).unwrap();
     let core = (0..CpuSet::count()).rfind(|core| allowed.is_set(*core) == Ok(true)).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let session = FuseAdapter::mount_by(FuseAdapter::new(Duration::ZERO), dir.path(), Settings::default(), |device| {
+    let settings = Settings { readers: 3, ..Settings::default() };
+    let session = FuseAdapter::mount_by(FuseAdapter::new(Duration::ZERO), dir.path(), settings, |device| {
         Classic::polling(device, &[core], idle)
     });
     let _mount = Mount(dir.path().to_owned());
-    let pinned = || pollers().iter().filter(|thread| status(thread, "Cpus_allowed_list") == core.to_string()).count();
-    poll(LATE, || (pinned() == 2).then_some(())).expect("both threads are pinned");
+    poll(LATE, || (pollers().len() == 2).then_some(())).expect("both threads run");
     let path = dir.path().join("data");
     fs::write(&path, [7; 512]).unwrap();
     let file = File::options().read(true).custom_flags(nix::libc::O_DIRECT).open(&path).unwrap();
-    check(&|| {
+    check(&|| assert_eq!(file.metadata().unwrap().len(), 512), &|| {
         let mut data = [0_u8; 512];
         file.read_exact_at(&mut data, 0).unwrap();
         assert_eq!(data, [7; 512]);
@@ -379,17 +393,27 @@ async fn with_pollers(idle: Duration, check: impl FnOnce(&dyn Fn())) {
 
 /// One test, because it finds the threads by their name.
 #[tokio::test(flavor = "multi_thread")]
-async fn pinned_lanes_do_not_sleep_between_reads_and_use_no_cpu_when_idle() {
-    // On a busy machine, the reading thread itself may pause for any shorter time.
-    with_pollers(LATE, |read| {
+async fn lanes_poll_between_requests_but_not_among_reads_or_when_idle() {
+    // On a busy machine, the calling thread itself may pause for any shorter time.
+    with_pollers(LATE, |stat, read| {
+        let is_only_core = std::thread::available_parallelism().unwrap().get() == 1;
+        (0..20).for_each(|_| stat());
+        poll(LATE, || (is_only_core || pinned_pollers() == 2).then_some(())).expect("both threads are pinned");
         let before = voluntary_switches();
-        (0..200).for_each(|_| read());
+        (0..200).for_each(|_| stat());
         let switches = voluntary_switches() - before;
-        assert!(switches <= 20, "{switches} voluntary switches in 200 reads");
+        assert!(switches <= 20, "{switches} voluntary switches in 200 requests");
+        read();
+        poll(LATE, || (pinned_pollers() == 0).then_some(())).expect("both threads are unpinned");
+        let before = read_calls();
+        (0..200).for_each(|_| read());
+        // The kernel may send a GETATTR with each READ, and each lane may have been in a call already.
+        let calls = read_calls() - before;
+        assert!(calls <= 402 && pinned_pollers() == 0, "{calls} calls for 200 reads");
     })
     .await;
-    with_pollers(Duration::from_millis(10), |read| {
-        read();
+    with_pollers(Duration::from_millis(10), |stat, read| {
+        (0..20).for_each(|_| stat());
         let are_asleep = || pollers().iter().all(|thread| status(thread, "State").starts_with('S'));
         poll(LATE, || are_asleep().then_some(())).expect("they stop polling");
         let before = cpu_ticks();

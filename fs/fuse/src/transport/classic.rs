@@ -1,6 +1,7 @@
 //! The classic transport: a thread reads requests from a `/dev/fuse` descriptor, and replies go to the same descriptor.
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -8,9 +9,10 @@ use bytes::Bytes;
 use forebay_direct::BufferPool;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc::{ENODEV, ENOENT};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::buffer::{Buffer, PAGE_BYTES, touch};
-use super::polling::Polling;
+use super::polling::{Polling, Wait, pin, unpin};
 use super::{Backings, Device, Lane, Port, Received, Ticket, Transport};
 use crate::abi::{Encoded, Opcode};
 
@@ -22,7 +24,7 @@ const MOST_PIECES: usize = 64;
 pub struct Classic {
     device: Arc<Device>,
     lanes: Lanes,
-    /// If there are any, the lanes poll and take these cores in turn.
+    /// The first lanes poll on these. One core gets two, so that a lane that is held up in a system call stops no mount.
     cores: Vec<usize>,
     polling: Arc<Polling>,
     /// How much of each request buffer is resident before a read.
@@ -56,8 +58,8 @@ impl Classic {
         Self::polling(device, &[], Duration::ZERO)
     }
 
-    /// Like [`Self::new`], but the lanes are pinned to `cores`, if there are any, and poll until the mount has had no
-    /// request for `idle`.
+    /// Like [`Self::new`], but lanes poll on `cores`, if there are any, from `idle` after the last READ until `idle` after
+    /// the last request.
     pub fn polling(device: Device, cores: &[usize], idle: Duration) -> Self {
         let device = Arc::new(device);
         let lanes = Lanes(Arc::new(Mutex::new(vec![device.clone()])));
@@ -84,13 +86,11 @@ impl Classic {
     }
 
     fn lane(&self, number: usize, device: Arc<Device>, buffer_bytes: usize) -> io::Result<Box<dyn Lane>> {
-        let core = number.checked_rem(self.cores.len()).map(|place| self.cores[place]);
-        if core.is_some() {
-            fcntl(device.file(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
-        }
+        let core = number.checked_rem(self.cores.len()).filter(|_| number < self.cores.len().max(2));
+        let (core, number) = (core.map(|place| self.cores[place]), number as u64);
         let buffer = Buffer::new(BufferPool::global(), buffer_bytes).resident(self.resident_bytes);
-        let polling = core.map(|_| self.polling.clone());
-        Ok(Box::new(Descriptor { device, number: number as u64, buffer, core, polling }))
+        let polling = (!self.cores.is_empty()).then(|| self.polling.clone());
+        Ok(Box::new(Descriptor { device, number, buffer, core, polling, wait: None }))
     }
 
     /// Returns a handle for registering this mount's backing files.
@@ -123,17 +123,31 @@ struct Descriptor {
     number: u64,
     buffer: Buffer,
     core: Option<usize>,
-    /// Set if reads of the device do not block.
     polling: Option<Arc<Polling>>,
+    /// What the descriptor and the thread are set up for. An earlier program may have left the descriptor either way.
+    wait: Option<Wait>,
 }
 
-impl Lane for Descriptor {
-    fn receive(&mut self) -> io::Result<Received> {
+impl Descriptor {
+    fn prepare(&mut self, wait: Wait) -> io::Result<()> {
+        if self.wait.replace(wait) == Some(wait) {
+            return Ok(());
+        }
+        let flags = if wait == Wait::Poll { OFlag::O_NONBLOCK } else { OFlag::empty() };
+        fcntl(self.device.file(), FcntlArg::F_SETFL(flags))?;
+        match self.core.filter(|_| wait == Wait::Poll).map(pin) {
+            Some(Err(error)) => {
+                tracing::debug!(core = ?self.core, %error, "cannot pin a thread, so it polls on any core")
+            }
+            Some(Ok(())) => {}
+            None => unpin(),
+        }
+        Ok(())
+    }
+
+    fn read(&mut self) -> io::Result<Received> {
         let error = match self.device.file().read(self.buffer.memory()) {
             Ok(len) => {
-                if let Some(polling) = &self.polling {
-                    polling.note_request();
-                }
                 let bytes = self.buffer.fill(len);
                 let ticket = Ticket::new(self.device.clone(), self.number, wants_answer(&bytes));
                 return Ok(Received::Request(bytes, ticket));
@@ -144,24 +158,47 @@ impl Lane for Descriptor {
             (Some(ENODEV), _) => return Ok(Received::End),
             // The request was withdrawn before it could be read.
             (Some(ENOENT), _) | (_, ErrorKind::Interrupted) => {}
-            (_, ErrorKind::WouldBlock) => {
-                self.polling.as_ref().map_or(Ok(()), |polling| polling.wait(self.device.file()))?;
-            }
+            // Another lane, or the thread that is about to send a request, may need this core.
+            (_, ErrorKind::WouldBlock) => std::thread::yield_now(),
             _ => return Err(error),
         }
         Ok(Received::Nothing)
     }
+}
 
-    fn core(&self) -> Option<usize> {
-        self.core
+impl Lane for Descriptor {
+    fn receive(&mut self) -> io::Result<Received> {
+        let Some(polling) = &self.polling else { return self.read() };
+        let Some(wait) = polling.next(self.core.is_some()) else { return Ok(Received::Nothing) };
+        let received = self.prepare(wait).and_then(|()| self.read());
+        let is_read = match &received {
+            Ok(Received::Request(bytes, _)) => Some(opcode_of(bytes) == Some(Opcode::Read)),
+            // The other lanes must find the end too.
+            Ok(Received::End) | Err(_) => Some(true),
+            Ok(Received::Nothing) => None,
+        };
+        self.polling.iter().for_each(|polling| polling.has_read(wait, is_read));
+        received
     }
+
+    fn has_request(&self) -> bool {
+        let mut device = [PollFd::new(self.device.file().as_fd(), PollFlags::POLLIN)];
+        poll(&mut device, PollTimeout::ZERO).is_ok() && device[0].revents() == Some(PollFlags::POLLIN)
+    }
+
+    fn is_poller(&self) -> bool {
+        self.core.is_some()
+    }
+}
+
+fn opcode_of(request: &[u8]) -> Option<Opcode> {
+    Some(Opcode::from_raw(u32::from_ne_bytes(request.get(4..8)?.try_into().ok()?)))
 }
 
 /// Returns the request's id, or `None` if its opcode takes no reply or it is too short to have an id.
 fn wants_answer(request: &[u8]) -> Option<u64> {
-    let opcode = u32::from_ne_bytes(request.get(4..8)?.try_into().ok()?);
     let unique = u64::from_ne_bytes(request.get(8..16)?.try_into().ok()?);
-    match Opcode::from_raw(opcode) {
+    match opcode_of(request)? {
         Opcode::Forget | Opcode::BatchForget | Opcode::Interrupt | Opcode::NotifyReply => None,
         _ => Some(unique),
     }

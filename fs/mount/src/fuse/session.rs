@@ -63,11 +63,7 @@ pub(crate) fn session_settings(options: &MountOptions, flags: u64) -> Settings {
     let sizing = Sizing::of_this_machine();
     let background_requests = options.max_background.unwrap_or(sizing.background_requests);
     Settings {
-        readers: match options.cores.len() {
-            0 => options.within_memory(sizing.fuse_readers, |limits| limits.fuse_readers),
-            // Even one core gets two readers, so that one that is held up in a system call does not stop the mount.
-            cores => cores.max(2),
-        },
+        readers: options.within_memory(sizing.fuse_readers, |limits| limits.fuse_readers).max(options.cores.len()),
         timeout: options.timeout,
         is_hard: options.hard,
         background_requests,
