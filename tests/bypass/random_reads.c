@@ -1,8 +1,11 @@
-/* Benchmark: random 4 KiB reads of one file, through the C API at depth 32 or with O_DIRECT preads.
+/* Benchmark: random 4 KiB reads of one file.
  *
- *   random_reads api|direct FILE READS [COPY]
+ *   random_reads api|api-32|aio-32|direct FILE READS [COPY]
  *
- * Both modes read the same offsets. Reads run in rounds that fill 4 MiB of buffers. Between rounds the clock is stopped
+ * `api` keeps 16 to 32 reads in flight through the C API. `api-32` and `aio-32` submit 32 and wait for all, the latter
+ * through the kernel. `direct` makes O_DIRECT preads.
+ *
+ * All modes read the same offsets. Reads run in rounds that fill 4 MiB of buffers. Between rounds the clock is stopped
  * and every block is compared with a copy in memory, which is loaded from COPY or FILE. Prints one line of JSON.
  */
 #define _GNU_SOURCE
@@ -10,10 +13,12 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <linux/aio_abi.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -46,15 +51,35 @@ static char *load(const char *path, size_t *size) {
     return data;
 }
 
-/* Refills the queue when half of it has completed, so that one wake-up serves many reads. */
-static void read_with_api(forebay_channel *channel, const struct forebay_request *requests, unsigned count) {
+/* Refills the queue when `refill` reads have completed, so that one wake-up serves many reads. */
+static void read_with_api(forebay_channel *channel, const struct forebay_request *requests, unsigned count, unsigned refill) {
     struct forebay_completion completions[DEPTH];
     for (unsigned sent = 0, done = 0; done < count;) {
         unsigned room = DEPTH - (sent - done), left = count - sent;
         sent += (unsigned)check(forebay_submit(channel, requests + sent, room < left ? room : left), "submit");
-        int taken = check(forebay_wait(channel, completions, DEPTH / 2, DEPTH, -1), "wait");
+        int taken = check(forebay_wait(channel, completions, refill, DEPTH, -1), "wait");
         for (int i = 0; i < taken; i++, done++)
             if (check((int)completions[i].result, "read") != BLOCK)
+                errx(1, "short read");
+    }
+}
+
+static void read_with_aio(aio_context_t context, int fd, const struct forebay_request *requests, unsigned count) {
+    struct iocb blocks[DEPTH], *ready[DEPTH];
+    struct io_event events[DEPTH];
+    for (unsigned done = 0; done < count; done += DEPTH) {
+        long depth = count - done < DEPTH ? count - done : DEPTH;
+        for (long i = 0; i < depth; i++) {
+            const struct forebay_request *read = &requests[done + i];
+            ready[i] = &blocks[i];
+            blocks[i] = (struct iocb){.aio_fildes = (uint32_t)fd, .aio_buf = (uintptr_t)read->buffer,
+                                      .aio_nbytes = BLOCK, .aio_offset = (int64_t)read->offset};
+        }
+        if (syscall(SYS_io_submit, context, depth, ready) != depth ||
+            syscall(SYS_io_getevents, context, depth, depth, events, NULL) != depth)
+            err(1, "asynchronous reads");
+        for (long i = 0; i < depth; i++)
+            if (check((int)events[i].res, "read") != BLOCK)
                 errx(1, "short read");
     }
 }
@@ -66,9 +91,14 @@ static void read_directly(int fd, const struct forebay_request *requests, unsign
 }
 
 int main(int argc, char **argv) {
-    if (argc < 4 || argc > 5 || (strcmp(argv[1], "api") && strcmp(argv[1], "direct")) || atol(argv[3]) <= 0)
-        errx(2, "usage: random_reads api|direct FILE READS [COPY]");
-    int uses_api = !strcmp(argv[1], "api");
+    const char *mode = argc > 1 ? argv[1] : "";
+    int waits_for_all = !strcmp(mode, "api-32"), uses_api = waits_for_all || !strcmp(mode, "api");
+    int uses_aio = !strcmp(mode, "aio-32");
+    if (argc < 4 || argc > 5 || !(uses_api || uses_aio || !strcmp(mode, "direct")) || atol(argv[3]) <= 0)
+        errx(2, "usage: random_reads api|api-32|aio-32|direct FILE READS [COPY]");
+    aio_context_t context = 0;
+    if (uses_aio && syscall(SYS_io_setup, DEPTH, &context))
+        err(1, "io_setup");
     uint64_t reads = (uint64_t)atol(argv[3]), random = 1;
     size_t size;
     char *expected = load(argv[argc == 5 ? 4 : 2], &size), *buffers;
@@ -98,7 +128,9 @@ int main(int argc, char **argv) {
         }
         double cpu_start = seconds(CLOCK_PROCESS_CPUTIME_ID), start = seconds(CLOCK_MONOTONIC);
         if (uses_api)
-            read_with_api(channel, requests, count);
+            read_with_api(channel, requests, count, waits_for_all ? DEPTH : DEPTH / 2);
+        else if (uses_aio)
+            read_with_aio(context, fd, requests, count);
         else
             read_directly(fd, requests, count);
         cpu += seconds(CLOCK_PROCESS_CPUTIME_ID) - cpu_start;

@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Mutex, PoisonError};
 use std::{fmt, format, io};
@@ -69,6 +69,8 @@ pub struct Endpoint {
     memfd: File,
     received: AtomicU32,
     completed: Mutex<u32>,
+    /// A copy of `completed` that rises before the application can see a completion.
+    completing: AtomicU32,
 }
 
 impl Endpoint {
@@ -99,7 +101,7 @@ impl Endpoint {
             return Err(AdoptError::Size(size));
         }
         let memory = Memory::map(memfd.as_raw_fd(), data_bytes, false).map_err(io::Error::from_raw_os_error)?;
-        Ok(Self { memory, memfd, received: AtomicU32::new(0), completed: Mutex::new(0) })
+        Ok(Self { memory, memfd, received: AtomicU32::new(0), completed: Mutex::new(0), completing: AtomicU32::new(0) })
     }
 
     /// The size of the data area.
@@ -120,9 +122,10 @@ impl Endpoint {
         if counter & CLOSED != 0 {
             return Received::Closed;
         }
+        let in_flight = received.wrapping_sub(self.completing.load(Acquire));
         match counter.wrapping_sub(received << 1) >> 1 {
             0 => Received::Empty,
-            waiting if waiting + self.in_flight() > RING_ENTRIES => Received::Overrun,
+            waiting if waiting + in_flight > RING_ENTRIES => Received::Overrun,
             _ => {
                 let words = header.submissions.load(received);
                 self.received.store(received.wrapping_add(1), Relaxed);
@@ -146,6 +149,7 @@ impl Endpoint {
         let mut completed = self.completed.lock().unwrap_or_else(PoisonError::into_inner);
         header.completions.store(*completed, outcome.encode(tag));
         *completed = completed.wrapping_add(1);
+        self.completing.store(*completed, Release);
         header.daemon.counter.store(*completed, SeqCst);
     }
 

@@ -6,12 +6,13 @@ pub(crate) mod opens;
 pub(crate) mod shape;
 mod silent_writers;
 
+use std::cell::RefCell;
 use std::collections::hash_map::Entry;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError, Weak};
 use std::time::Duration;
 
-use forebay_cache::{ByInode, SparseMutex, WriteBuffer};
+use forebay_cache::{ByInode, SparseMutex, StrideDetector, WriteBuffer};
 use forebay_erasure::compress::Backoff;
 use forebay_types::{Attr, ByteRange, InodeId, LifetimeClass, Timestamp};
 use rustc_hash::FxHashMap;
@@ -89,8 +90,9 @@ pub(crate) struct FileState {
     pub closed_dirty: bool,
     /// Open count in this process.
     pub opens: u32,
-    /// Whether it has left the table.
-    is_forgotten: bool,
+    pub strides: StrideDetector,
+    /// Whether the last read was strided. Such reads are not widened.
+    pub is_strided: bool,
 }
 
 /// The attribute changes that writes cause, and who has made the writes.
@@ -146,6 +148,9 @@ pub fn wall_clock() -> Timestamp {
 pub(crate) struct File {
     pub ino: InodeId,
     state: Mutex<FileState>,
+    changes: AtomicU64,
+    /// Whether it has left the table. It is set under the locks of both.
+    is_forgotten: AtomicBool,
     /// Serializes flushes and size changes.
     pub flush_lock: Arc<tokio::sync::Mutex<()>>,
     /// Serializes the flushes of data under range leases. Taken before `flush_lock`.
@@ -164,6 +169,8 @@ impl File {
         Arc::new(Self {
             ino,
             state: Mutex::new(FileState { opens, ..FileState::default() }),
+            changes: AtomicU64::new(0),
+            is_forgotten: AtomicBool::new(false),
             flush_lock: Arc::default(),
             range_flush_lock: tokio::sync::Mutex::default(),
             dirtied: tokio::sync::Notify::new(),
@@ -184,16 +191,35 @@ impl File {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, FileState> {
+        self.changing(self.lock_to_read())
+    }
+
+    /// [`Self::lock`] for a caller that changes no more than the lease's copy, the time of the last read and the strides.
+    pub fn lock_to_read(&self) -> MutexGuard<'_, FileState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// [`Self::lock`] for a caller that holds a lock which the file's holder may be waiting for.
     pub fn try_lock(&self) -> Option<MutexGuard<'_, FileState>> {
         match self.state.try_lock() {
-            Ok(state) => Some(state),
-            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+            Ok(state) => Some(self.changing(state)),
+            Err(TryLockError::Poisoned(poisoned)) => Some(self.changing(poisoned.into_inner())),
             Err(TryLockError::WouldBlock) => None,
         }
+    }
+
+    fn changing<'a>(&self, state: MutexGuard<'a, FileState>) -> MutexGuard<'a, FileState> {
+        self.changes.fetch_add(1, Ordering::SeqCst);
+        state
+    }
+
+    /// Rises before each change of the state. While it stays the same, so does what was seen under the lock.
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
+    }
+
+    fn is_forgotten(&self) -> bool {
+        self.is_forgotten.load(Ordering::SeqCst)
     }
 }
 
@@ -251,6 +277,9 @@ impl FileState {
     /// Counts a close.
     pub fn closed(&mut self) {
         self.opens = self.opens.saturating_sub(1);
+        if self.opens == 0 {
+            (self.strides, self.is_strided) = Default::default();
+        }
     }
 
     /// Returns the read time if it should be reported to the shard, only once. `known` is the cached attributes, if
@@ -319,9 +348,25 @@ impl FileState {
     }
 }
 
+/// Tells the tables of one process apart.
+struct TableId(u64);
+
+impl Default for TableId {
+    fn default() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
+thread_local! {
+    /// The file that this thread has found last, with its table and inode. The steps of a request all look for the same.
+    static LAST_FOUND: RefCell<Option<(u64, InodeId, Weak<File>)>> = const { RefCell::new(None) };
+}
+
 /// The table of files by inode, and their total dirty bytes.
 #[derive(Default)]
 pub(crate) struct Files {
+    id: TableId,
     by_ino: ByInode<SparseMutex<FxHashMap<InodeId, Arc<File>>>>,
     dirty_bytes: AtomicU64,
     /// The memory that dirty data took besides its bytes, at the last tick of the write-back timer. Tiny writes take
@@ -345,32 +390,57 @@ impl Files {
         Self { extent_budget: ExtentBudget::new(extent_bytes), ..Self::default() }
     }
 
+    fn last_found(&self, ino: InodeId) -> Option<Arc<File>> {
+        let last = LAST_FOUND.try_with(|last| match &*last.borrow() {
+            Some((table, found, file)) if (*table, *found) == (self.id.0, ino) => file.upgrade(),
+            _ => None,
+        });
+        last.ok()?.filter(|file| !file.is_forgotten())
+    }
+
+    fn found(&self, file: &Arc<File>) -> Arc<File> {
+        // A thread that is ending remembers nothing.
+        let _ = LAST_FOUND.try_with(|last| last.replace(Some((self.id.0, file.ino, Arc::downgrade(file)))));
+        file.clone()
+    }
+
     /// Returns an inode's file state, creating it if needed.
     pub fn get(&self, ino: InodeId) -> Arc<File> {
-        self.by_ino.lock(ino).entry(ino).or_insert_with(|| File::new(ino, 0)).clone()
+        self.last_found(ino)
+            .unwrap_or_else(|| self.found(self.by_ino.lock(ino).entry(ino).or_insert_with(|| File::new(ino, 0))))
     }
 
     /// Counts an open. The file's state then stays in the table until that ends.
     pub fn open(&self, ino: InodeId) {
         loop {
             let file = match self.by_ino.lock(ino).entry(ino) {
-                Entry::Occupied(known) => known.get().clone(),
-                Entry::Vacant(place) => {
-                    place.insert(File::new(ino, 1));
-                    return;
-                }
+                Entry::Occupied(known) => self.found(known.get()),
+                Entry::Vacant(place) => return drop(self.found(place.insert(File::new(ino, 1)))),
             };
             let mut state = file.lock();
-            if !state.is_forgotten {
+            if !file.is_forgotten() {
                 state.opens += 1;
                 return;
             }
         }
     }
 
+    /// [`Self::open`] if the file's lease allows it. Returns whether it does.
+    pub fn open_if(&self, ino: InodeId, allows: impl Fn(&mut LeaseCopy) -> bool) -> bool {
+        if let Some(file) = self.find(ino) {
+            let mut state = file.lock();
+            if !file.is_forgotten() {
+                let is_allowed = allows(&mut state.lease);
+                state.opens += u32::from(is_allowed);
+                return is_allowed;
+            }
+        }
+        allows(&mut LeaseCopy::default()).then(|| self.open(ino)).is_some()
+    }
+
     /// Returns an inode's file state, if it exists.
     pub fn find(&self, ino: InodeId) -> Option<Arc<File>> {
-        self.by_ino.of(ino).if_used(|files| files.get(&ino).cloned())
+        self.last_found(ino).or_else(|| self.by_ino.of(ino).if_used(|files| files.get(&ino).map(|it| self.found(it))))
     }
 
     /// Drops a file's state if it is not open, not dirty and has no unreported error.
@@ -378,9 +448,9 @@ impl Files {
         loop {
             let mut files = self.by_ino.lock(ino);
             let Some(file) = files.get(&ino).cloned() else { return };
-            if let Some(mut state) = file.try_lock() {
+            if let Some(state) = file.try_lock() {
                 if state.opens == 0 && state.is_settled() {
-                    state.is_forgotten = true;
+                    file.is_forgotten.store(true, Ordering::SeqCst);
                     files.remove(&ino);
                 }
                 return;

@@ -47,6 +47,55 @@ fn read_is_reported_once_and_only_if_atime_changes() {
     assert_eq!(state.access_to_report(Some(&known)), at(6));
 }
 
+/// Waits until another thread has taken the file from the table. The table and the caller have it too.
+fn until_taken(file: &Arc<File>) {
+    let began = std::time::Instant::now();
+    while Arc::strong_count(file) < 3 {
+        assert!(began.elapsed() < Duration::from_secs(20), "the file was not taken");
+        std::thread::yield_now();
+    }
+}
+
+#[test]
+fn open_is_not_counted_in_a_state_that_leaves_the_table_meanwhile() {
+    let opens: [fn(&Files, InodeId); 2] = [Files::open, |files, ino| assert!(files.open_if(ino, |_| true))];
+    for open in opens {
+        let (files, ino) = (Files::default(), InodeId(1));
+        let old = files.get(ino);
+        std::thread::scope(|threads| {
+            let _state = old.lock();
+            threads.spawn(|| open(&files, ino));
+            until_taken(&old);
+            // As `forget` does, which has won the race for the file's lock.
+            old.is_forgotten.store(true, Ordering::SeqCst);
+            files.by_ino.lock(ino).remove(&ino);
+        });
+        files.forget(ino);
+        assert_eq!((old.lock().opens, files.find(ino).map(|file| file.lock().opens)), (0, Some(1)));
+    }
+}
+
+#[test]
+fn table_can_be_searched_while_a_locked_file_is_being_forgotten() {
+    let (files, ino) = (Files::default(), InodeId(1));
+    let (file, (done, result)) = (files.get(ino), std::sync::mpsc::channel());
+    std::thread::scope(|threads| {
+        let _state = file.lock();
+        threads.spawn(|| files.forget(ino));
+        until_taken(&file);
+        threads.spawn(|| done.send(files.find(ino).is_some()));
+        assert_eq!(result.recv_timeout(Duration::from_secs(20)), Ok(true));
+    });
+    assert!(files.find(ino).is_none(), "this thread still remembers it");
+}
+
+#[test]
+fn thread_remembers_a_file_only_for_its_own_table() {
+    let (one, other, ino) = (Files::default(), Files::default(), InodeId(1));
+    let file = one.get(ino);
+    assert!(other.find(ino).is_none() && !Arc::ptr_eq(&file, &other.get(ino)) && Arc::ptr_eq(&file, &one.get(ino)));
+}
+
 #[test]
 fn dirty_data_counts_as_allocated() {
     let (mut on_its_way, mut state) = (WriteBuffer::default(), FileState::default());

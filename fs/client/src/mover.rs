@@ -73,9 +73,11 @@ impl MoverOps<'_> {
     /// references it any more. An extent in a cold tier is an error.
     pub async fn read_extent(self, extent: &Extent) -> Result<Bytes, ClientError> {
         let mut attempts = RetryBudget::new(self.fs.shards.cluster.options().timeout);
-        self.fs.fetcher.fetch_of(None, extent, &mut attempts).await.map(joined).map_err(|error| match error {
-            ReadError::Gone => Errno::Again.into(),
-            ReadError::Failed(error) => error,
+        self.fs.fetcher.fetch_of(Default::default(), extent, &mut attempts).await.map(joined).map_err(|error| {
+            match error {
+                ReadError::Gone => Errno::Again.into(),
+                ReadError::Failed(error) => error,
+            }
         })
     }
 

@@ -18,10 +18,10 @@ use forebay_types::{ByteRange, Errno, Extent, Location};
 use forebay_wire::tier::{TaskSpec, TierError};
 
 use self::extent_cache::KnownExtents;
-use self::fetcher::{Fetcher, joined};
+use self::fetcher::{Fetcher, ReadOf, joined};
 use crate::ClientError;
 use crate::cluster::RetryBudget;
-use crate::file::{File, Files};
+use crate::file::{File, FileState, Files};
 use crate::shard::Shards;
 use crate::space::SpaceMeter;
 use crate::stripe::ReadError;
@@ -48,12 +48,16 @@ enum Stored {
 }
 
 /// The sources of a range's data, in order of precedence.
-struct View {
+#[derive(Clone)]
+pub(crate) struct View {
     /// Buffered data as of the arrival of the extents.
     unstored: WriteBuffer,
     known: KnownExtents,
     /// The file's size.
     size: u64,
+    is_strided: bool,
+    /// The file's [changes](File::changes), if it had no buffered data.
+    clean_at: Option<u64>,
 }
 
 /// The range to recall for `cold` in a file of `size` bytes.
@@ -71,11 +75,17 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub async fn read_pieces(&self, file: &Arc<File>, range: ByteRange) -> Result<Vec<Bytes>, ClientError> {
-        let mut view = self.clean_view(file, range);
+    /// `view` is a [clean view](Self::clean_view) that still holds, if the caller has one.
+    pub async fn read_pieces(
+        &self,
+        file: &Arc<File>,
+        range: ByteRange,
+        view: Option<View>,
+    ) -> Result<Vec<Bytes>, ClientError> {
+        let mut view = view.or_else(|| self.clean_view(file, &mut file.lock_to_read(), range));
         if view.is_none() {
             self.write_back.settle_unleased(file).await?;
-            let written = file.lock().dirty.part(range);
+            let written = file.lock().unstored(range);
             if written.bytes() == range.len {
                 let mut whole = BytesMut::zeroed(range.len as usize);
                 written.read(range.offset, &mut whole);
@@ -125,11 +135,11 @@ impl Reader {
         retry_budget.pause(reason).await
     }
 
-    /// The view of a file that has no buffered data and whose extents are cached, which takes one lock.
-    fn clean_view(&self, file: &File, range: ByteRange) -> Option<View> {
-        let mut state = file.lock();
-        let known = state.is_clean().then(|| self.fetcher.extents_in(file.ino, &mut state, range))??;
-        Some(View { unstored: WriteBuffer::default(), size: known.attr.size, known })
+    /// The view of a file that has no buffered data and whose extents are cached.
+    pub fn clean_view(&self, file: &File, state: &mut FileState, range: ByteRange) -> Option<View> {
+        let known = state.is_clean().then(|| self.fetcher.extents_in(file.ino, state, range))??;
+        let (size, is_strided, clean_at) = (known.attr.size, state.is_strided, Some(file.changes()));
+        Some(View { unstored: WriteBuffer::default(), known, size, is_strided, clean_at })
     }
 
     /// Takes the extents and the buffers of one moment. Those of different moments can have a hole between them that the
@@ -150,7 +160,8 @@ impl Reader {
                 // Data that stayed buffered has kept other nodes out. Data that came later may lie behind their appends.
                 if !is_cut && has_stayed && (had_data || !has_data) {
                     let size = state.local_size(known.attr.size);
-                    return Ok(View { unstored: state.unstored(range), known, size });
+                    let (unstored, is_strided) = (state.unstored(range), state.is_strided);
+                    return Ok(View { unstored, known, size, is_strided, clean_at: None });
                 }
                 is_cut
             };
@@ -167,7 +178,7 @@ impl Reader {
     async fn read_stored(
         &self,
         file: &Arc<File>,
-        View { unstored, known, size }: View,
+        View { unstored, known, size, is_strided, clean_at }: View,
         range: ByteRange,
         reads_through: bool,
     ) -> Result<Stored, ClientError> {
@@ -183,7 +194,8 @@ impl Reader {
         if wanted.is_empty() {
             return Ok(Stored::Read { pieces: Vec::new(), next });
         }
-        let mut parts: Vec<Extent> = known.parts(wanted).collect();
+        let is_overwritten = |part: &Extent| unstored.part(part.range).bytes() == part.range.len;
+        let mut parts: Vec<Extent> = known.parts(wanted).filter(|part| !is_overwritten(part)).collect();
         let first_cold = parts.iter().position(|part| matches!(part.location, Location::Object(_)));
         if first_cold.is_some() && reads_through {
             match Box::pin(self.read_through(file, parts, &known)).await? {
@@ -205,13 +217,13 @@ impl Reader {
             .and_then(|only| self.fetcher.read_around.cached_data(only));
         let found = match cached_data {
             Some(bytes) => vec![bytes],
-            None => match self.fetcher.fetch_all(Some(file.ino), parts, wanted).await {
+            None => match self.fetcher.fetch_all(ReadOf { ino: Some(file.ino), is_strided }, parts, wanted).await {
                 Ok(found) => found,
                 Err(ReadError::Gone) => return Ok(Stored::Old),
                 Err(ReadError::Failed(error)) => return Err(error),
             },
         };
-        if unstored.is_empty() && file.lock().is_clean() {
+        if clean_at == Some(file.changes()) || (unstored.is_empty() && file.lock_to_read().is_clean()) {
             return Ok(Stored::Read { pieces: found, next });
         }
         let mut whole = BytesMut::with_capacity(wanted.len as usize);

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use forebay_cache::{HedgePolicy, Stragglers};
+use forebay_direct::Plug;
 use forebay_erasure::{Codec, Piece, ReedSolomonCodec, StripeLayout, crc};
 use forebay_net::{Peer, call_chunk};
 use forebay_types::{DriveId, Geometry, StripeId, StripeRef};
@@ -60,6 +61,7 @@ pub(crate) struct Stripes {
     batches: Option<Arc<batch::Batches>>,
     /// Absent for read-ahead, whose hedge delays are longer.
     queues: Option<Arc<queue::GetQueues>>,
+    pub plug: Arc<Plug>,
 }
 
 /// Why bytes of a stripe could not be read.
@@ -98,8 +100,10 @@ impl Stripes {
         let batch_slots = Arc::new(Semaphore::new(batches as usize));
         let read_ahead_hedge_policy =
             Arc::new([READ_AHEAD_PATIENCE_NANOS; 2].map(HedgePolicy::with_patience).map(Mutex::new));
+        let plug = Arc::<Plug>::default();
         Self {
-            queues: Some(Arc::new(queue::GetQueues::new(cluster.clone(), Arc::clone(&hedge_policy)))),
+            queues: Some(Arc::new(queue::GetQueues::new(cluster.clone(), Arc::clone(&hedge_policy), plug.clone()))),
+            plug,
             cluster,
             codec,
             hedge_policy,

@@ -3,6 +3,7 @@
 use std::future::Future;
 
 use bytes::Bytes;
+use forebay_direct::Plug;
 use nix::errno::Errno;
 
 use crate::abi::{
@@ -26,6 +27,11 @@ macro_rules! operations {
             /// their deadline.
             fn progress(&self) -> u64 {
                 0
+            }
+
+            /// The plug to set while small reads follow each other.
+            fn plug(&self) -> Option<&Plug> {
+                None
             }
 
             /// Called before each method. An error is the request's reply.

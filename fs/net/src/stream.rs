@@ -5,6 +5,7 @@
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
@@ -51,7 +52,7 @@ pub(crate) fn split(stream: TcpStream, protection: Protection) -> (ReadHalf, Wri
     let read = ReadHalf { socket: read, session: session.clone(), opener, ciphertext: Vec::new(), decrypted_bytes: 0 };
     let socket = Arc::new(write);
     let zero_copy = if session.is_none() && sealer.is_none() { ZeroCopy::new(socket.clone()) } else { None };
-    (read, WriteHalf { socket, session, sealer, zero_copy })
+    (read, WriteHalf { socket, session, sealer, has_records: AtomicBool::new(false), zero_copy })
 }
 
 /// The half that reads.
@@ -130,6 +131,8 @@ pub(crate) struct WriteHalf {
     socket: Arc<OwnedWriteHalf>,
     session: Option<Session>,
     sealer: Option<Mutex<Sealer>>,
+    /// Whether the sealer has unsent records. The send queue orders the writers.
+    has_records: AtomicBool,
     zero_copy: Option<ZeroCopy>,
 }
 
@@ -151,6 +154,13 @@ impl Write for NonBlocking<'_> {
 }
 
 impl WriteHalf {
+    fn with_sealer<T>(&self, work: impl FnOnce(&mut Sealer, &mut NonBlocking<'_>) -> T) -> Option<T> {
+        let mut sealer = lock(self.sealer.as_ref()?);
+        let result = work(&mut sealer, &mut NonBlocking(&self.socket));
+        self.has_records.store(sealer.has_unsent(), Relaxed);
+        Some(result)
+    }
+
     fn send(&self, session: &mut Connection) -> io::Result<()> {
         while session.wants_write() {
             if session.write_tls(&mut NonBlocking(&self.socket))? == 0 {
@@ -170,8 +180,8 @@ impl WriteHalf {
         if let Some(zero_copy) = &self.zero_copy {
             return zero_copy.try_write(slices, owners);
         }
-        if let Some(sealer) = &self.sealer {
-            return lock(sealer).write(&mut NonBlocking(&self.socket), slices);
+        if let Some(written) = self.with_sealer(|sealer, socket| sealer.write(socket, slices)) {
+            return written;
         }
         let Some(session) = &self.session else { return self.socket.try_write_vectored(slices) };
         let mut session = lock(session);
@@ -184,13 +194,12 @@ impl WriteHalf {
 
     /// Whether accepted bytes are waiting for [`Self::try_flush`].
     pub fn has_unsent(&self) -> bool {
-        self.session.as_ref().is_some_and(|session| lock(session).wants_write())
-            || self.sealer.as_ref().is_some_and(|sealer| lock(sealer).has_unsent())
+        self.session.as_ref().is_some_and(|session| lock(session).wants_write()) || self.has_records.load(Relaxed)
     }
 
     /// Sends the accepted bytes, without blocking.
     pub fn try_flush(&self) -> io::Result<()> {
-        self.sealer.as_ref().map_or(Ok(()), |sealer| lock(sealer).flush(&mut NonBlocking(&self.socket)))?;
+        self.with_sealer(|sealer, socket| sealer.flush(socket)).transpose()?;
         self.session.as_ref().map_or(Ok(()), |session| self.send(&mut lock(session)))
     }
 

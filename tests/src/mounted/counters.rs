@@ -37,7 +37,9 @@ impl Mounted {
         let count = node.command("/bin/bash").args(["-c", include_str!("../../count-locks"), "-", daemon.trim()]);
         let as_alice = ["setpriv", "--reuid=alice", "--regid=alice", "--init-groups"];
         let by_function = count.args(as_alice).args(command).current_dir(format!("{MOUNT}/alice")).run()?;
-        let total = by_function.lines().filter_map(|line| line.split(' ').next()?.parse::<f64>().ok()).sum();
+        // Only the test build has that lock: the simulator needs a clock that can be paused.
+        let shipped = by_function.lines().filter(|line| !line.ends_with("<tokio::time::clock::Clock>::now"));
+        let total = shipped.filter_map(|line| line.split(' ').next()?.parse::<f64>().ok()).sum();
         Ok(LockCounts { total, by_function })
     }
 }

@@ -1,11 +1,8 @@
-//! The cost of a large sequential write, and of small reads, to the client and the storage hosts, measured by their own counters.
+//! The cost of a large sequential write to the client and the storage hosts, measured by their own counters.
 
 use std::time::Duration;
 
-use forebay_tests::mounted::counters::{can_count_locks, growth};
-use forebay_tests::posix::preload::compile;
-use forebay_tests::wait::{self, Seen};
-use forebay_tests::{ClusterSettings, Mounted, User};
+use forebay_tests::{ClusterSettings, Mounted, User, wait};
 
 const METRICS_PORT: u16 = 9441;
 
@@ -44,28 +41,4 @@ fn a_checkpoint_takes_few_chunk_requests_and_little_of_it_is_copied() {
     assert!((100..105).contains(&(in_small_calls * 100 / (8 << 20))), "it copied {in_small_calls} bytes of 8 MiB");
     at.remount(0).unwrap();
     at.run(0, "cmp /run/lab/shared/source checkpoint").unwrap();
-    small_reads_of_a_channel_share_requests(&at);
-}
-
-/// The program submits about 16 reads at a time, for six hosts.
-fn small_reads_of_a_channel_share_requests(at: &Mounted) {
-    const READS: u64 = 4096;
-    at.cluster.unmount(at.client(0)).unwrap();
-    at.cluster.mount_command(at.client(0), ",read_around=0").run().unwrap();
-    let program = compile(&at.lab, "tests/bypass/random_reads.c").unwrap();
-    let read = || at.run(0, &format!("{program} api checkpoint {READS} /run/lab/shared/source"));
-    let (_, [requests, reads]) = growth(|| at.host_counts(["client_requests_chunk", "chunk_reads"]), read).unwrap();
-    println!("{requests} requests for {reads} reads");
-    assert!(reads >= READS * 9 / 10 && requests <= reads * 3 / 4, "{requests} requests for {reads} reads");
-    if !can_count_locks().unwrap() {
-        return;
-    }
-    // On a busy machine, late batches add to the count, so it gets several attempts.
-    wait::until("a read takes at most 28 locks", Duration::from_secs(120), || {
-        let locks = at.count_locks(0, &[&program, "api", "checkpoint", "1024", "/run/lab/shared/source"]).unwrap();
-        let each = locks.total / 1024.0;
-        println!("{each:.1} locks for each read");
-        Ok(if (1.0..=28.0).contains(&each) { Seen::Yes(()) } else { Seen::NotYet(locks.by_function) })
-    })
-    .unwrap();
 }

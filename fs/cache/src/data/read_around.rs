@@ -8,12 +8,14 @@
 //! In case the estimate is wrong, extra bytes are paid from a *credit* that hits earn, as do misses at a much lower
 //! rate.
 //!
+//! A policy that has declined for long *rests*: it then sees only one in eight misses, because the whole node shares it.
+//!
 //! Stripe data is immutable, so cached data never needs invalidation.
 //!
-//! Call [`ReadAroundData::find`] for each read. If the data is neither here nor elsewhere on the node, call
-//! [`ReadAround::widen`], and [`ReadAround::keep`] if that widened the read. [Prefetched](crate::StrideDetector) data is
-//! cached here too: call [`ReadAround::expect`] before fetching it. Call [`ReadAround::sweep`] periodically to free
-//! unused memory.
+//! Call [`ReadAroundData::find`] for each read. If the data is neither here nor elsewhere on the node, and unless
+//! [`ReadAroundData::skips_miss`], call [`ReadAround::widen`], and [`ReadAround::keep`] if that widened the read.
+//! [Prefetched](crate::StrideDetector) data is cached here too: call [`ReadAround::expect`] before fetching it. Call
+//! [`ReadAround::sweep`] periodically to free unused memory.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -34,6 +36,12 @@ const HIT_CREDIT: u64 = 128 << 10;
 const MISS_CREDIT: u64 = 4 << 10;
 /// At most this many hits on one entry enter the estimate at a time. It has forgotten nearly all earlier reads by then.
 const REPLAYED_HITS: u64 = 256;
+/// From this expected share of hits on, widening may soon pay.
+const PROMISING_HITS: u64 = ALL / 4 * 3;
+/// The policy rests once it has declined this many reads in a row below that share.
+const DECLINED_BEFORE_REST: u32 = 1024;
+/// It then takes turns at skipping and at seeing this many misses, until it widens one.
+const REST_MISSES: (u32, u32) = (896, 128);
 
 /// A stripe and the index of a region in it.
 type Region = (StripeId, u32);
@@ -59,6 +67,7 @@ pub struct ReadAround {
     turn: u64,
     swept: u64,
     credit: u64,
+    declined: u32,
     reuse: Reuse<Region>,
     data: Arc<ReadAroundData>,
 }
@@ -74,6 +83,7 @@ impl ReadAround {
             turn: 0,
             swept: 0,
             credit: max_bytes,
+            declined: 0,
             reuse: Reuse::new(max_bytes),
             data: Arc::default(),
         }
@@ -122,11 +132,22 @@ impl ReadAround {
         }
         let earlier = self.reuse.read(region, region_bytes);
         if earlier == 0 || more > self.credit || !self.pays(earlier, wanted_bytes, more) {
+            self.decline();
             return wanted;
         }
         self.reuse.restart(region);
-        self.credit -= more;
+        (self.credit, self.declined) = (self.credit - more, 0);
         all
+    }
+
+    fn decline(&mut self) {
+        self.declined = if self.reuse.expected_hits() < PROMISING_HITS { self.declined + 1 } else { 0 };
+        if self.declined == DECLINED_BEFORE_REST {
+            let (skipped, seen) = REST_MISSES;
+            self.declined -= seen;
+            self.credit = (self.credit + u64::from(skipped) * MISS_CREDIT).min(self.max_bytes);
+            self.data.skip_misses(skipped);
+        }
     }
 
     /// Whether fetching `more` bytes is likely to pay, in a region that has had `earlier` reads of `wanted_bytes` each.

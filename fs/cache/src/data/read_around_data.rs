@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -57,12 +57,25 @@ impl Part {
 
 /// The cached data and the prefetches in flight of a [`ReadAround`](crate::ReadAround), which alone changes them.
 #[derive(Default, Debug)]
-pub struct ReadAroundData(ByKey<Part>);
+pub struct ReadAroundData {
+    parts: ByKey<Part>,
+    /// How many more misses the policy does not want to see.
+    skipped_misses: AtomicU32,
+}
 
 impl ReadAroundData {
+    /// Whether a read that has missed is fetched as it is, because the policy rests.
+    pub fn skips_miss(&self) -> bool {
+        self.skipped_misses.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+    }
+
+    pub(super) fn skip_misses(&self, count: u32) {
+        self.skipped_misses.store(count, Relaxed);
+    }
+
     /// Returns cached stripe data as slices, and counts the hit.
     pub fn find(&self, stripe: StripeId, wanted: &Range<u32>) -> Option<Vec<Bytes>> {
-        let part = Some(self.0.of(&stripe)).filter(|part| part.has_pieces.load(Acquire))?;
+        let part = Some(self.parts.of(&stripe)).filter(|part| part.has_pieces.load(Acquire))?;
         let mut tables = part.lock();
         let (&place, pieces) = tables.pieces.range((stripe, 0)..=(stripe, wanted.start)).next_back()?;
         let from = (wanted.start - place.1) as usize;
@@ -74,33 +87,33 @@ impl ReadAroundData {
 
     /// Whether a prefetch in flight may deliver the wanted range. A prefetch ends only after its data is cached.
     pub fn is_prefetching(&self, stripe: StripeId, wanted: &Range<u32>) -> bool {
-        let part = self.0.of(&stripe);
+        let part = self.parts.of(&stripe);
         part.has_prefetches.load(Acquire)
             && part.lock().prefetching.range((stripe, 0)..=(stripe, wanted.start)).any(|(_, end)| *end >= wanted.end)
     }
 
     /// Returns false if another prefetch starts at the same place.
     pub(super) fn begin_prefetch(&self, place: Place, end: u32) -> bool {
-        self.0.of(&place.0).change(|tables| tables.prefetching.insert(place, end)).is_none()
+        self.parts.of(&place.0).change(|tables| tables.prefetching.insert(place, end)).is_none()
     }
 
     pub(super) fn end_prefetch(&self, place: Place) {
-        self.0.of(&place.0).change(|tables| tables.prefetching.remove(&place));
+        self.parts.of(&place.0).change(|tables| tables.prefetching.remove(&place));
     }
 
     pub(super) fn insert(&self, place: Place, pieces: Vec<Bytes>) {
-        self.0.of(&place.0).change(|tables| tables.pieces.insert(place, pieces));
+        self.parts.of(&place.0).change(|tables| tables.pieces.insert(place, pieces));
     }
 
     pub(super) fn remove(&self, place: Place) {
         // The memory is freed outside the lock.
-        self.0.of(&place.0).change(|tables| tables.pieces.remove(&place));
+        self.parts.of(&place.0).change(|tables| tables.pieces.remove(&place));
     }
 
     /// Takes the hits since the last call. Their entries may have been evicted since.
     pub(super) fn take_hits(&self) -> Vec<(Place, Hits)> {
         let mut all = Vec::new();
-        for part in self.0.parts().filter(|part| part.has_hits.load(Relaxed)) {
+        for part in self.parts.parts().filter(|part| part.has_hits.load(Relaxed)) {
             let mut tables = part.lock();
             part.has_hits.store(false, Relaxed);
             all.extend(std::mem::take(&mut tables.hits));
@@ -112,6 +125,6 @@ impl ReadAroundData {
     #[cfg(test)]
     pub(super) fn bytes(&self) -> u64 {
         let of_part = |part: &Part| part.lock().pieces.values().flatten().map(Bytes::len).sum::<usize>();
-        self.0.parts().map(of_part).sum::<usize>() as u64
+        self.parts.parts().map(of_part).sum::<usize>() as u64
     }
 }

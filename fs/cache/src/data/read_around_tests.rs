@@ -200,6 +200,20 @@ fn widening_resumes_when_the_working_set_fits_again() {
 }
 
 #[test]
+fn policy_sees_few_of_the_misses_that_it_keeps_declining_and_still_notices_a_change() {
+    let mut counter = Counter::new(16 * MIB);
+    let data = counter.read_around.data();
+    let mut seen_of = |stripes: Range<u64>, misses: u64| {
+        let seen = (0..misses).filter(|_| !data.skips_miss()).map(|_| counter.read_at_random(stripes.clone(), 1));
+        seen.fold((0, 0), |all, (narrow, widened)| (all.0 + narrow, all.1 + widened))
+    };
+    seen_of(0..4096, 2048);
+    assert_eq!(seen_of(0..4096, 8192), (1024, 0));
+    assert_eq!(seen_of(5000..5008, 1200).1, 8);
+    assert!(!data.skips_miss());
+}
+
+#[test]
 fn busy_region_is_widened_among_scattered_reads() {
     let mut counter = Counter::new(256 * MIB);
     counter.read_at_random(1..1 << 20, 1000);

@@ -18,6 +18,7 @@ use super::silent_writers::SilentWriters;
 use crate::ClientError;
 use crate::filesystem::Filesystem;
 use crate::journal::Subject;
+use crate::leases::LeaseCopy;
 use crate::shard::Shards;
 use crate::shard::shares::Changed;
 
@@ -60,7 +61,16 @@ impl Default for Opens {
 impl Opens {
     /// Takes the lock for opening or closing an inode.
     pub async fn turn(&self, ino: InodeId) -> tokio::sync::MutexGuard<'_, ()> {
-        self.lanes[(ino.0 >> forebay_types::limits::SHARD_BITS) as usize % LANES].lock().await
+        self.lane(ino).lock().await
+    }
+
+    /// [`Self::turn`], unless that would wait.
+    pub fn try_turn(&self, ino: InodeId) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        self.lane(ino).try_lock().ok()
+    }
+
+    fn lane(&self, ino: InodeId) -> &tokio::sync::Mutex<()> {
+        &self.lanes[(ino.0 >> limits::SHARD_BITS) as usize % LANES]
     }
 
     pub fn lock(&self) -> MutexGuard<'_, forebay_cache::Opens> {
@@ -158,9 +168,13 @@ impl Shards {
     /// Whether a file's close may be deferred, so that read-only opens and closes need no RPC. The file must be cached
     /// and have a link, so that removing it revokes this client's lease.
     pub(crate) fn may_defer_close(&self, ino: InodeId) -> bool {
+        self.may_defer_close_by(ino, &mut LeaseCopy::default())
+    }
+
+    pub(crate) fn may_defer_close_by(&self, ino: InodeId, lease: &mut LeaseCopy) -> bool {
         let leases = &self.leases;
-        let is_named = || leases.attr(ino).is_some_and(|attr| attr.kind == FileKind::Regular && attr.nlink > 0);
-        !leases.delegations.has_file(ino) && is_named()
+        !leases.delegations.has_file(ino)
+            && leases.attr_through(ino, lease).is_some_and(|attr| attr.kind == FileKind::Regular && attr.nlink > 0)
     }
 }
 
@@ -172,6 +186,9 @@ impl Filesystem {
             Box::pin(self.shards.check_share(cred, ino, Changed::Inode)).await?;
         }
         let is_silent = read && write && self.may_open_silently(cred, ino);
+        if write && self.shards.opens.lock().begins_change(ino, read) {
+            self.shards.acquire_to_write(ino).await;
+        }
         self.open_as(cred, ino, read, write && !is_silent).await?;
         if read && write {
             self.opened_to_update(ino, is_silent);
@@ -192,9 +209,12 @@ impl Filesystem {
 
     pub(crate) async fn open_as(&self, cred: &Cred, ino: InodeId, read: bool, write: bool) -> Result<(), ClientError> {
         let opens = &self.shards.opens;
+        // A file that is open, or whose close is deferred, has a state. Finding that takes no lock of the whole node.
         let is_closed = || {
-            let opens = opens.lock();
-            !opens.is_open(ino) && !opens.is_close_deferred(ino)
+            self.files.find(ino).is_none() && {
+                let opens = opens.lock();
+                !opens.is_open(ino) && !opens.is_close_deferred(ino)
+            }
         };
         if read
             && !write
@@ -206,8 +226,10 @@ impl Filesystem {
         }
         let _turn = opens.turn(ino).await;
         let is_known = opens.lock().open(ino, write);
-        if is_known && self.shards.leases.may_skip_search_check(cred) && self.shards.may_defer_close(ino) {
-            self.files.open(ino);
+        if is_known
+            && self.shards.leases.may_skip_search_check(cred)
+            && self.files.open_if(ino, |lease| self.shards.may_defer_close_by(ino, lease))
+        {
             let sequel = self.names.prefetcher.state.files.lock().used(ino);
             if let Some(sequel) = sequel {
                 self.names.prefetcher.open_next(sequel);
@@ -244,11 +266,13 @@ impl Filesystem {
     /// meant to be reported by [`Self::close`], which the caller has called before.
     pub async fn release(&self, ino: InodeId) -> Result<(), ClientError> {
         let (shards, file) = (&self.shards, self.files.find(ino));
+        let mut lease = LeaseCopy::default();
         // Most files have nothing to flush, and then one lock is enough.
         let settled = file.as_ref().map_or(Some(None), |file| {
             let mut state = file.lock();
             state.is_settled().then(|| {
                 state.closed();
+                lease = state.lease;
                 shards.take_access(ino, &mut state)
             })
         });
@@ -257,9 +281,9 @@ impl Filesystem {
             shards.queue_access(ino, read_at);
         } else if let Some(file) = file {
             file.until_merged().await;
-            let follows = self.write_back.may_write_after_close(ino);
+            let follows = self.write_back.may_write_after_close(&file);
             if !follows {
-                flushed = self.write_back.flush_file(&file).await;
+                flushed = self.write_back.flush_at_close(&file).await;
             }
             self.report_access(ino);
             let mut state = file.lock();
@@ -274,7 +298,7 @@ impl Filesystem {
             }
         }
         let _turn = shards.opens.turn(ino).await;
-        let rest_from = shards.may_defer_close(ino).then(|| shards.leases.now());
+        let rest_from = shards.may_defer_close_by(ino, &mut lease).then(|| shards.leases.now());
         let (opened_mtime, closed) = {
             let mut table = shards.opens.lock();
             let ended = (table.take_opened_mtime(ino), table.close(ino, rest_from));

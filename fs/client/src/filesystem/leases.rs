@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use forebay_cache::Target;
-use forebay_types::{Attr, InodeId, LeaseMode};
+use forebay_types::{Attr, FileKind, InodeId, LeaseMode};
 
 use super::Filesystem;
 use crate::{ClientError, InvalidationListener};
@@ -17,8 +17,26 @@ impl Filesystem {
 
     /// How long the caller may cache these attributes. Zero unless they match the client's cached version.
     pub fn attr_ttl(&self, attr: &Attr) -> Duration {
+        self.attr_ttl_and_changes(attr).0
+    }
+
+    /// [`Self::attr_ttl`], and whether a file that is not empty has unreported writes or reads, which will change its
+    /// attributes on the shard.
+    pub fn attr_ttl_and_changes(&self, attr: &Attr) -> (Duration, bool) {
+        let (leases, ino) = (&self.shards.leases, attr.ino);
+        let (cached, has_changes) =
+            match (attr.kind == FileKind::Regular && attr.size > 0).then(|| self.files.find(ino)) {
+                Some(Some(file)) => {
+                    let mut state = file.lock_to_read();
+                    (leases.attr_and_expiry_through(ino, &mut state.lease), !state.is_reported())
+                }
+                _ => (leases.attr_and_expiry(ino), false),
+            };
+        (cached.map_or(Duration::ZERO, |cached| self.ttl_given(attr, cached)), has_changes)
+    }
+
+    fn ttl_given(&self, attr: &Attr, (first, expiry): (Attr, u64)) -> Duration {
         let leases = &self.shards.leases;
-        let Some((first, expiry)) = leases.attr_and_expiry(attr.ino) else { return Duration::ZERO };
         if first.parts == 0 && first.version == attr.version {
             return Duration::from_nanos(expiry.saturating_sub(leases.now()));
         }
@@ -54,11 +72,6 @@ impl Filesystem {
     /// Whether a file is in a delegated directory and held exclusively by this client.
     pub fn is_delegated_file(&self, ino: InodeId) -> bool {
         self.shards.leases.delegations.has_file(ino)
-    }
-
-    /// Whether a file has unreported writes or reads that will change its attributes on the shard.
-    pub fn has_unreported_changes(&self, ino: InodeId) -> bool {
-        self.files.find(ino).is_some_and(|file| !file.lock().is_reported())
     }
 
     /// An inode's cached attributes as its shard has them, if they are valid.

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use forebay_direct::Plug;
 use forebay_net::Destination;
 use forebay_types::{Attr, ByteRange, Cred, InodeId};
 use forebay_wire::meta::ReadOp;
@@ -11,42 +12,71 @@ use forebay_wire::stats::ReadCacheStatus;
 use futures::future::BoxFuture;
 
 use super::Filesystem;
+use crate::leases::LeaseCopy;
+use crate::read::View;
 use crate::read::fetcher::{ahead, joined, window};
 use crate::read::node_cache::ReadCache;
 use crate::{ClientError, Prefetched, wall_clock};
 
-/// A file for the time of one read, whose steps then need not find it again.
+/// One read of a file. It looks at the file once, and its steps look again only if the file or its lease has changed.
 pub struct FileRead<'a> {
     fs: &'a Filesystem,
     file: Arc<crate::file::File>,
+    range: ByteRange,
+    /// Absent unless the file was clean and leased, and its extents cached.
+    seen: Option<Seen>,
+}
+
+struct Seen {
+    changes: u64,
+    lease: LeaseCopy,
+    attr: Attr,
+    view: View,
 }
 
 impl FileRead<'_> {
-    /// [`Filesystem::seen`] with an access time that may be old.
-    pub fn attr(&self) -> Option<Attr> {
-        self.fs.names.local.attr_of(&self.file).filter(|attr| attr.parts == 0)
+    fn current(&self) -> Option<&Seen> {
+        let (leases, file) = (&self.fs.shards.leases, &self.file);
+        self.seen.as_ref().filter(|seen| seen.changes == file.changes() && leases.is_current(file.ino, &seen.lease))
     }
 
-    /// [`Filesystem::reads`] and [`Filesystem::read_ahead_of`].
-    pub async fn announce(&self, handle: u64, range: ByteRange) -> Prefetched {
-        self.fs.fetcher.reads(handle, self.file.ino, range);
-        self.fs.fetcher.read_ahead_of(&self.file, range).await
+    /// [`Filesystem::seen`] with an access time that may be old.
+    pub fn attr(&self) -> Option<Attr> {
+        let attr = self.current().map(|seen| seen.attr).or_else(|| self.fs.names.local.attr_of(&self.file));
+        attr.filter(|attr| attr.parts == 0)
+    }
+
+    /// See [`Filesystem::read_ahead_of`].
+    pub async fn read_ahead(&self) -> Prefetched {
+        self.fs.fetcher.read_ahead_of(&self.file, self.range, self.current().map(|seen| seen.attr)).await
     }
 
     /// See [`Filesystem::read_pieces`].
-    pub async fn pieces(&self, range: ByteRange) -> Result<Vec<Bytes>, ClientError> {
-        self.fs.reader.read_pieces(&self.file, range).await
+    pub async fn pieces(&self) -> Result<Vec<Bytes>, ClientError> {
+        self.fs.reader.read_pieces(&self.file, self.range, self.current().map(|seen| seen.view.clone())).await
     }
 }
 
 impl Filesystem {
-    /// Begins a read. With `is_access`, the file counts as [accessed](Self::accessed).
-    pub fn begin_read(&self, ino: InodeId, is_access: bool) -> FileRead<'_> {
+    /// Begins a read, and [records](Self::reads) it. With `is_access`, the file counts as [accessed](Self::accessed).
+    pub fn begin_read(&self, ino: InodeId, handle: u64, range: ByteRange, is_access: bool) -> FileRead<'_> {
         let file = self.files.get(ino);
-        if is_access {
-            file.lock().read_at = Some(wall_clock());
-        }
-        FileRead { fs: self, file }
+        let seen = self.fetcher.note_read(&file, (handle, range), |state| {
+            if is_access {
+                state.read_at = Some(wall_clock());
+            }
+            let mut attr = self.shards.leases.attr_through(ino, &mut state.lease)?;
+            state.overlay(&mut attr);
+            // If the view renews the copy, this one is never current again.
+            let lease = state.lease;
+            Some(Seen { changes: file.changes(), lease, attr, view: self.reader.clean_view(&file, state, range)? })
+        });
+        FileRead { fs: self, file, range, seen }
+    }
+
+    /// Small reads that begin under this plug go out together.
+    pub fn plug(&self) -> &Plug {
+        &self.stripes.plug
     }
 
     /// Reads up to `len` bytes from `offset` on; fewer only where the file ends.
@@ -72,7 +102,7 @@ impl Filesystem {
 
     /// [`Self::read`] that returns consecutive pieces instead of copying them together.
     pub async fn read_pieces(&self, ino: InodeId, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
-        self.reader.read_pieces(&self.files.get(ino), ByteRange::new(offset, len.into())).await
+        self.reader.read_pieces(&self.files.get(ino), ByteRange::new(offset, len.into()), None).await
     }
 
     /// Reads up to `len` bytes to `to`, and returns their number. After `None` the caller must use [`Self::read_pieces`].
@@ -94,12 +124,12 @@ impl Filesystem {
 
     /// Announces a read, and fetches ahead of it if it continues earlier ones. Hold the result until the read has ended.
     pub async fn read_ahead_of(&self, ino: InodeId, read: ByteRange) -> Prefetched {
-        self.fetcher.read_ahead_of(&self.files.get(ino), read).await
+        self.fetcher.read_ahead_of(&self.files.get(ino), read, None).await
     }
 
     /// Records a read through `handle`, and starts prefetches if the reads are strided.
     pub fn reads(&self, handle: u64, ino: InodeId, wanted: ByteRange) {
-        self.fetcher.reads(handle, ino, wanted);
+        self.fetcher.note_read(&self.files.get(ino), (handle, wanted), |_| ());
     }
 
     /// Bytes of read-around and prefetched data in memory.

@@ -26,17 +26,32 @@ struct Copied {
 }
 
 /// One file's copy. It is renewed under the file's lock, so no file may be waited for under the lock of either cache.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct LeaseCopy(Option<Copied>);
 
 impl Leases {
+    fn generations_of(&self, ino: InodeId) -> (u64, u64) {
+        (self.generations.of(ino), self.delegations.generation())
+    }
+
+    /// Whether the inode's own `copy` has what [`Self::attr`] would return.
+    pub fn is_current(&self, ino: InodeId, copy: &LeaseCopy) -> bool {
+        copy.0.is_some_and(|it| it.generations == self.generations_of(ino) && self.now() < it.valid_until)
+    }
+
     /// [`Self::attr`] through the inode's own `copy`, which is renewed if it is outdated.
     pub fn attr_through(&self, ino: InodeId, copy: &mut LeaseCopy) -> Option<Attr> {
-        let generations = (self.generations.of(ino), self.delegations.generation());
-        if copy.0.is_none_or(|it| it.generations != generations || it.valid_until <= self.now()) {
+        if !self.is_current(ino, copy) {
+            let generations = self.generations_of(ino);
             copy.0 = self.attr_and_expiry(ino).map(|(attr, valid_until)| Copied { attr, generations, valid_until });
         }
         copy.0.map(|copied| copied.attr)
+    }
+
+    /// [`Self::attr_and_expiry`] in the same way. A renewal of the lease outdates the copy too.
+    pub fn attr_and_expiry_through(&self, ino: InodeId, copy: &mut LeaseCopy) -> Option<(Attr, u64)> {
+        copy.0.take_if(|it| it.valid_until < self.expiry(ino.shard()).load(std::sync::atomic::Ordering::SeqCst));
+        self.attr_through(ino, copy).zip(copy.0.map(|it| it.valid_until))
     }
 }
 

@@ -104,15 +104,54 @@ impl Handler for Host {
 /// The calls that the mount makes for a READ.
 async fn read_as_the_mount(fs: &Filesystem) -> Option<Bytes> {
     assert!(!fs.has_lost_lock(FILE, 2));
-    let file = fs.begin_read(FILE, true);
-    fs.until_merged(FILE).await;
-    let _prefetched = file.announce(2, ByteRange::new(1, 1 << 20)).await;
-    let before = file.attr()?;
     let mut data = Vec::<u8>::new();
     for offset in [0, 2, 4] {
-        data.extend(file.pieces(ByteRange::new(offset, 2)).await.ok()?.concat());
+        let file = fs.begin_read(FILE, 2, ByteRange::new(offset, 2), true);
+        fs.until_merged(FILE).await;
+        let _prefetched = fs.begin_read(FILE, 3, ByteRange::new(1, 1 << 20), true).read_ahead().await;
+        let before = file.attr()?;
+        data.extend(file.pieces().await.ok()?.concat());
+        file.attr().filter(|attr| attr.version == before.version)?;
     }
-    (file.attr()?.version == before.version).then_some(Bytes::from(data))
+    Some(data.into())
+}
+
+/// A mount that has read the inline part of the file, and the server of its host.
+async fn mounted() -> (Filesystem, impl Sized) {
+    let (cluster, server) = cluster_of(Arc::new(Host), Duration::from_secs(20)).await;
+    let fs = Filesystem::mount(&cluster, "scratch", "c").await.unwrap();
+    fs.read(FILE, 0, 2).await.unwrap();
+    (fs, server)
+}
+
+#[tokio::test]
+async fn read_that_has_begun_sees_a_later_write_and_the_end_of_its_lease() {
+    let (fs, _server) = mounted().await;
+    let revoked = fs.begin_read(FILE, 2, ByteRange::new(0, 2), true);
+    assert!(revoked.attr().is_some());
+    fs.shards.leases.lock().release_lease(FILE, None);
+    assert_eq!(revoked.attr(), None);
+    assert_eq!(revoked.pieces().await.unwrap().concat(), CONTENT[..2]);
+    let written = fs.begin_read(FILE, 2, ByteRange::new(0, 2), true);
+    fs.files.get(FILE).lock().dirty.write(0, "ce".into());
+    assert_eq!(written.pieces().await.unwrap().concat(), b"ce");
+}
+
+/// A `stat` holds the file while it waits for the delegation cache, under which an acquisition checks the file.
+#[tokio::test]
+async fn acquisition_does_not_wait_for_a_file_that_a_stat_holds() {
+    let (fs, _server) = mounted().await;
+    let (shards, file) = (fs.shards.clone(), fs.files.get(FILE));
+    {
+        let mut opens = shards.opens.lock();
+        opens.open(FILE, false);
+        opens.tell(FILE);
+        opens.close(FILE, Some(0));
+    }
+    assert!(shards.can_be_idle(FILE));
+    let (_held_by_stat, (done, result)) = (file.lock_to_read(), mpsc::channel());
+    std::thread::spawn(move || done.send(shards.leases.delegations.look(|_| shards.can_be_idle(FILE))));
+    assert_eq!(result.recv_timeout(Duration::from_secs(20)), Ok(false));
 }
 
 #[tokio::test]
@@ -130,7 +169,7 @@ async fn leased_file_is_read_while_the_node_wide_locks_are_held() {
     // No other task runs from here on, so this copy stays current.
     let shards = &fs.shards;
     shards.leases.lock().renewed(FILE.shard(), 1, 0, u64::MAX);
-    assert!(fs.begin_read(FILE, false).attr().is_some());
+    assert!(fs.begin_read(FILE, 2, WHOLE, false).attr().is_some());
     let _held = (shards.leases.lock(), shards.locks.held(), shards.accesses.hold());
     let _held_for_data = (
         fs.fetcher.read_around.hold(),

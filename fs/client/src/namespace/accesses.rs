@@ -8,6 +8,7 @@
 //! Such times are sent only if this client still holds a lease, which shows that no other client is working there.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use forebay_cache::{SparseGuard, SparseMutex, Table};
@@ -49,10 +50,50 @@ impl Table for State {
     }
 }
 
+const MARK_WORDS: usize = 1024;
+
+/// One bit for each inode that may have a time, so that most others need no lock. It changes under the lock.
+struct Marks(Box<[AtomicU64]>);
+
+impl Default for Marks {
+    fn default() -> Self {
+        Self((0..MARK_WORDS).map(|_| AtomicU64::new(0)).collect())
+    }
+}
+
+/// The word and the bit of an inode.
+fn mark_of(ino: InodeId) -> (usize, u64) {
+    let hash = ino.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;
+    (hash as usize / 64 % MARK_WORDS, 1 << (hash % 64))
+}
+
+impl Marks {
+    fn add(&self, ino: InodeId) {
+        let (word, bit) = mark_of(ino);
+        self.0[word].fetch_or(bit, SeqCst);
+    }
+
+    fn has(&self, ino: InodeId) -> bool {
+        let (word, bit) = mark_of(ino);
+        self.0[word].load(SeqCst) & bit != 0
+    }
+
+    fn keep_only<'a>(&self, inodes: impl Iterator<Item = &'a InodeId>) {
+        let mut words = [0; MARK_WORDS];
+        inodes.map(|ino| mark_of(*ino)).for_each(|(word, bit)| words[word] |= bit);
+        self.0
+            .iter()
+            .zip(words)
+            .filter(|(word, new)| word.load(SeqCst) != *new)
+            .for_each(|(word, new)| word.store(new, SeqCst));
+    }
+}
+
 /// Access times that have not reached their shards yet.
 #[derive(Default)]
 pub(crate) struct Accesses {
     state: SparseMutex<State>,
+    marks: Marks,
     /// Signals that `State::kept` has entries.
     kept: Notify,
     /// Signals that `State::kept` is approaching its limit.
@@ -88,6 +129,7 @@ impl Accesses {
         if state.kept.len() >= MAX_PENDING {
             return;
         }
+        self.marks.add(ino);
         note(&mut state.kept, ino, at);
         let many = state.kept.len() >= MAX_PENDING / 2;
         drop(state);
@@ -119,6 +161,7 @@ impl Accesses {
         if state.waiting.len() >= MAX_PENDING {
             return;
         }
+        self.marks.add(ino);
         note(&mut state.waiting, ino, at);
         let many = state.waiting.len() >= MANY;
         drop(state);
@@ -139,6 +182,9 @@ impl Accesses {
 
     /// An inode's latest access time that its shard may not have yet.
     pub fn of(&self, ino: InodeId) -> Option<Timestamp> {
+        if !self.marks.has(ino) {
+            return None;
+        }
         self.state.if_used(|State { kept, waiting, in_flight, .. }| {
             [kept, waiting, in_flight].into_iter().filter_map(|of| of.get(&ino).copied()).max()
         })
@@ -147,6 +193,7 @@ impl Accesses {
     fn take(&self) -> BTreeMap<ShardId, Vec<(InodeId, Timestamp)>> {
         let mut state = self.lock();
         state.in_flight = std::mem::take(&mut state.waiting);
+        self.marks.keep_only(state.in_flight.keys().chain(state.kept.keys()));
         let mut by_shard = BTreeMap::<_, Vec<_>>::new();
         for (ino, at) in &state.in_flight {
             by_shard.entry(ino.shard()).or_default().push((*ino, *at));

@@ -39,7 +39,7 @@ impl LocalView {
 
     /// The same with an access time that may be old, which spares a leased file the node-wide locks.
     pub fn attr_of(&self, file: &File) -> Option<Attr> {
-        let mut state = file.lock();
+        let mut state = file.lock_to_read();
         let mut attr = self.shards.leases.attr_through(file.ino, &mut state.lease)?;
         if attr.kind == FileKind::Regular {
             state.overlay(&mut attr);

@@ -10,14 +10,13 @@ use tokio::time::timeout;
 
 use super::{Prefetcher, is_small};
 use crate::cluster::RetryBudget;
+use crate::file::FileState;
+use crate::leases::LeaseCopy;
 
 /// Timeout of a prefetch.
 const WAIT: Duration = Duration::from_secs(2);
 /// How long an open waits for a prefetch in flight before it sends its own RPC.
 const OPEN_WAIT: Duration = Duration::from_millis(250);
-/// The largest file whose data is fetched with its open, and the most such data for one request.
-const MAX_FILE_BYTES: u64 = 256 << 10;
-const MAX_DATA_BYTES: u64 = 4 << 20;
 
 impl Prefetcher {
     /// Records a lookup result, because the application may open the file next.
@@ -81,7 +80,7 @@ impl Prefetcher {
                     leases.learn_names(dir, grant.attr.version, names, EntrySource::Ahead);
                     self.state.files.lock().refund(&next, grant.attr.size);
                     if is_small(&grant.attr) || self.state.files.lock().is_sequel(shard) {
-                        self.fetch_data(&files);
+                        self.fetcher.fetch_small_files(files.iter().map(|file| &file.extents[..]));
                     }
                 }
                 if let Some(last) = files.last() {
@@ -99,28 +98,26 @@ impl Prefetcher {
         let has_reply = files.is_some();
         let inodes: Vec<InodeId> = files.iter().flatten().map(|file| file.attr.ino).collect();
         self.state.files.lock().received(turn, &inodes);
-        for OpenedFile { attr, extents, class, .. } in files.into_iter().flatten() {
-            self.fetcher.learn_extents(attr.ino, 0, MetaReply::Extents { attr, extents, covered_to: u64::MAX, class });
-        }
-        self.defer_closes(inodes.into_iter(), known).await;
+        let learn = |OpenedFile { attr, extents, class, .. }| {
+            let reply = MetaReply::Extents { attr, extents, covered_to: u64::MAX, class };
+            let lease = |state: &mut FileState| {
+                leases.attr_through(attr.ino, &mut state.lease);
+                state.lease
+            };
+            (attr.ino, self.fetcher.learn_extents_and(attr.ino, 0, reply, lease).unwrap_or_default())
+        };
+        let files = files.into_iter().flatten().map(learn).collect();
+        self.defer_closes(files, known).await;
         self.state.files.lock().ended(&next, turn, has_reply)
-    }
-
-    /// Starts fetching the data of the small ones among files that were opened together. They usually share a few stripes.
-    fn fetch_data(&self, files: &[OpenedFile]) {
-        let mut bytes = 0;
-        let small = files.iter().filter(|file| file.attr.size <= MAX_FILE_BYTES).take_while(|file| {
-            bytes += file.attr.size;
-            bytes <= MAX_DATA_BYTES
-        });
-        self.fetcher.fetch_speculatively(small.flat_map(|file| &file.extents));
     }
 
     /// Records prefetched files as deferred closes, or closes them on the shard. `known` is the shard's registration
     /// count from before the prefetch.
-    async fn defer_closes(&self, files: impl Iterator<Item = InodeId>, known: u64) {
+    async fn defer_closes(&self, files: Vec<(InodeId, LeaseCopy)>, known: u64) {
         let (opens, leases) = (&self.shards.opens, &self.shards.leases);
-        let files: Vec<(InodeId, bool)> = files.map(|ino| (ino, self.shards.may_defer_close(ino))).collect();
+        let files = Vec::from_iter(
+            files.into_iter().map(|(ino, mut lease)| (ino, self.shards.may_defer_close_by(ino, &mut lease))),
+        );
         let (refused, turn) = {
             let mut core = opens.lock();
             // A registration since the prefetch began covers none of these opens. A later one will see them as deferred

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use forebay_cache::{ByInode, STREAM_READ_BYTES, SparseMutex};
 use forebay_tier::pieces::Gathered;
-use forebay_types::{ByteRange, Extent, InodeId, Location, ObjectRef, StripeRef, limits};
+use forebay_types::{Attr, ByteRange, Extent, InodeId, Location, ObjectRef, StripeRef, limits};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -102,14 +102,15 @@ impl Fetcher {
         self.read_ahead.window_bytes.store(bytes, Relaxed);
     }
 
-    pub async fn read_ahead_of(&self, file: &Arc<File>, read: ByteRange) -> Prefetched {
+    /// `attr` has the file's leased attributes, if the caller knows them.
+    pub async fn read_ahead_of(&self, file: &Arc<File>, read: ByteRange, attr: Option<Attr>) -> Prefetched {
         // Without a lease, the extents ahead would cost an RPC each time.
-        let leased = || self.shards.leases.attr_through(file.ino, &mut file.lock().lease);
+        let leased = || attr.or_else(|| self.shards.leases.attr_through(file.ino, &mut file.lock_to_read().lease));
         let Some(attr) = (read.len >= STREAM_READ_BYTES).then(leased).flatten() else { return Prefetched::default() };
         let extents = async |wanted| {
             let known = tokio::time::timeout(EXTENTS_PATIENCE, self.extents(file, wanted)).await.ok()?.ok()?;
             // Other cold data is about to be recalled.
-            let reads_through = file.lock().reads_through;
+            let reads_through = file.lock_to_read().reads_through;
             Some(known.parts(wanted).filter(|part| reads_through || stored_range(part).is_some()).collect())
         };
         Box::pin(self.prefetch((file.ino, attr.size), read, extents)).await

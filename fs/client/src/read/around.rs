@@ -6,19 +6,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use forebay_cache::{ByInode, ReadAround, ReadAroundData, StrideDetector, join, part};
+use forebay_cache::{ReadAround, ReadAroundData, join, part};
 use forebay_direct::BufferPool;
-use forebay_types::{ByteRange, Extent, InodeId, Location, StripeId, StripeRef};
+use forebay_types::{ByteRange, Extent, Location, StripeId, StripeRef};
 use futures::future::join_all;
-use rustc_hash::FxHashSet;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::ClientError;
 use crate::cluster::RetryBudget;
+use crate::file::{File, FileState};
 use crate::read::ahead::Source;
-use crate::read::fetcher::Fetcher;
-use crate::read::fetcher::PARTS_AT_ONCE;
+use crate::read::fetcher::{Fetcher, PARTS_AT_ONCE};
 use crate::stripe::{ReadError, Stripes};
 
 /// Unused read-around data is evicted after one to two times this interval.
@@ -30,22 +29,11 @@ const TIMEOUT: Duration = Duration::from_millis(250);
 /// Parts of a stripe are fetched in one piece, gaps included, if that is at most this many times their size.
 const MAX_SPAN_FACTOR: u64 = 2;
 
-/// Most files that are remembered as being read in strides, in each part of the table.
-const STRIDED_FILES: usize = 1024;
-
-#[derive(Default)]
-struct Strides {
-    detector: StrideDetector,
-    /// The files whose last read was strided. Their reads are not widened.
-    files: FxHashSet<InodeId>,
-}
-
-/// The read-around cache ([`ReadAround`]) and the stride detector, shared between tasks.
+/// The read-around cache ([`ReadAround`]), shared between tasks.
 pub(crate) struct ReadAroundCache {
-    /// Only a miss takes this lock.
+    /// Only a miss takes this lock, and none while the policy rests.
     core: Mutex<ReadAround>,
     data: Arc<ReadAroundData>,
-    strides: ByInode<Mutex<Strides>>,
     /// Signals that the cache holds data.
     some: Notify,
     /// Signals that a prefetch finished or failed.
@@ -56,13 +44,7 @@ impl ReadAroundCache {
     /// Creates a cache of at most `most_bytes`.
     pub fn new(most_bytes: u64) -> Self {
         let core = ReadAround::new(most_bytes);
-        Self {
-            data: core.data(),
-            core: Mutex::new(core),
-            strides: ByInode::default(),
-            some: Notify::new(),
-            news: Notify::new(),
-        }
+        Self { data: core.data(), core: Mutex::new(core), some: Notify::new(), news: Notify::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, ReadAround> {
@@ -136,10 +118,10 @@ pub(crate) fn spans<'a>(extents: impl Iterator<Item = &'a Extent>) -> Vec<(Strip
 }
 
 impl Fetcher {
-    /// Reads `len` bytes of a stripe, as consecutive pieces.
+    /// Reads `len` bytes of a stripe, as consecutive pieces. A strided read is not widened.
     pub async fn fetch_stored(
         &self,
-        ino: Option<InodeId>,
+        is_strided: bool,
         at: StripeRef,
         len: u32,
         attempts: &mut RetryBudget,
@@ -156,8 +138,8 @@ impl Fetcher {
             return Ok(vec![kept]);
         }
         let data_bytes = u32::from(at.geometry.data) * at.chunk_bytes;
-        let is_strided = |ino| self.read_around.strides.lock(ino).files.contains(&ino);
-        let range = if self.shards.cluster.options().read_around_bytes == 0 || ino.is_some_and(is_strided) {
+        let is_off = self.shards.cluster.options().read_around_bytes == 0;
+        let range = if is_off || is_strided || self.read_around.data.skips_miss() {
             wanted.clone()
         } else {
             self.read_around.lock().widen(at.stripe, data_bytes, wanted.clone())
@@ -194,36 +176,34 @@ impl Fetcher {
         }
     }
 
-    pub fn reads(&self, handle: u64, ino: InodeId, wanted: ByteRange) {
-        if self.shards.cluster.options().read_around_bytes == 0 {
-            return;
+    /// Locks a file, records a read of it, and returns what `look` finds. Starts prefetches if the reads are strided.
+    pub fn note_read<T>(
+        &self,
+        file: &Arc<File>,
+        (handle, wanted): (u64, ByteRange),
+        look: impl FnOnce(&mut FileState) -> T,
+    ) -> T {
+        let (mut state, mut next) = (file.lock_to_read(), Vec::new());
+        if self.shards.cluster.options().read_around_bytes > 0 {
+            next = state.strides.reads(handle, wanted);
+            state.is_strided = state.strides.is_strided(handle);
         }
-        let mut strides = self.read_around.strides.lock(ino);
-        let next = strides.detector.reads(handle, wanted);
-        if strides.files.len() >= STRIDED_FILES {
-            strides.files.clear();
-        }
-        if strides.detector.is_strided(handle) {
-            strides.files.insert(ino);
-        } else {
-            strides.files.remove(&ino);
-        }
-        drop(strides);
+        let found = look(&mut state);
+        drop(state);
         for range in next {
-            tokio::spawn(self.clone().prefetch_record(ino, range));
+            tokio::spawn(self.clone().prefetch_record(file.clone(), range));
         }
+        found
     }
 
     pub fn read_around_usage(&self) -> u64 {
         self.read_around.lock().bytes()
     }
 
-    async fn prefetch_record(self, ino: InodeId, range: ByteRange) {
-        // A file that is being read is in the table.
-        let Some(file) = self.files.find(ino) else { return };
+    async fn prefetch_record(self, file: Arc<File>, range: ByteRange) {
         let known = match self.extents(&file, range).await {
             Ok(known) => known,
-            Err(error) => return tracing::debug!(%ino, ?range, %error, "read prefetch failed"),
+            Err(error) => return tracing::debug!(ino = %file.ino, ?range, %error, "read prefetch failed"),
         };
         let mut parts = Vec::from_iter(known.parts(range).filter_map(|part| stored_range(&part)).take(PARTS_AT_ONCE));
         parts.retain(|(at, len)| self.read_around.lock().expect(at.stripe, at.offset..at.offset + len));

@@ -22,29 +22,44 @@ pub(crate) fn memory_of(extent: &Extent) -> usize {
 
 /// The extents of one window, until they are evicted.
 pub(crate) struct StoredExtents {
-    extents: Mutex<Option<Arc<Vec<Extent>>>>,
+    /// Readers use this, and so take no lock.
+    extents: Weak<Vec<Extent>>,
+    owner: Mutex<Option<Arc<Vec<Extent>>>>,
+    is_evicted: AtomicBool,
     is_used: AtomicBool,
     /// The budget's counter and what this has added to it.
     charge: Option<(Arc<AtomicUsize>, usize)>,
 }
 
 impl StoredExtents {
+    fn new(extents: Arc<Vec<Extent>>, charge: Option<(Arc<AtomicUsize>, usize)>) -> Arc<Self> {
+        let (is_evicted, is_used) = Default::default();
+        Arc::new(Self {
+            extents: Arc::downgrade(&extents),
+            owner: Mutex::new(Some(extents)),
+            is_evicted,
+            is_used,
+            charge,
+        })
+    }
+
     /// Stores extents that count against no budget.
     pub fn free_of_charge(extents: Arc<Vec<Extent>>) -> Arc<Self> {
-        Arc::new(Self { extents: Mutex::new(Some(extents)), is_used: AtomicBool::new(false), charge: None })
+        Self::new(extents, None)
     }
 
     pub fn get(&self) -> Option<Arc<Vec<Extent>>> {
         self.is_used.store(true, Relaxed);
-        lock(&self.extents).clone()
+        self.extents.upgrade().filter(|_| !self.is_evicted())
     }
 
     pub fn is_evicted(&self) -> bool {
-        lock(&self.extents).is_none()
+        self.is_evicted.load(Relaxed)
     }
 
     fn evict(&self) {
-        if let (Some(_), Some((used, bytes))) = (lock(&self.extents).take(), &self.charge) {
+        self.is_evicted.store(true, Relaxed);
+        if let (Some(_), Some((used, bytes))) = (lock(&self.owner).take(), &self.charge) {
             used.fetch_sub(*bytes, Relaxed);
         }
     }
@@ -52,7 +67,9 @@ impl StoredExtents {
 
 impl Drop for StoredExtents {
     fn drop(&mut self) {
-        self.evict();
+        if self.charge.is_some() {
+            self.evict();
+        }
     }
 }
 
@@ -107,9 +124,7 @@ impl ExtentBudget {
             let left = clock.len();
             clock.reserve(left);
         }
-        let charge = Some((self.used_bytes.clone(), bytes));
-        let stored =
-            Arc::new(StoredExtents { extents: Mutex::new(Some(extents)), is_used: AtomicBool::new(false), charge });
+        let stored = StoredExtents::new(extents, Some((self.used_bytes.clone(), bytes)));
         clock.push_back(Arc::downgrade(&stored));
         stored
     }

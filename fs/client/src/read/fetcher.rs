@@ -25,8 +25,18 @@ const WINDOW_BYTES: u64 = 4 << 20;
 const LOOK_AHEAD_BYTES: u64 = 64 << 20;
 /// Planned windows that one read fetches, before it asks for the extents from its own offset on.
 const PLANNED_FETCHES: usize = 3;
+/// The largest file whose data is fetched ahead with that of its neighbours, and the most such data at once.
+const SMALL_FILE_BYTES: u64 = 256 << 10;
+const SMALL_FILES_BYTES: u64 = 4 << 20;
 /// Number of extents that one read fetches concurrently.
 pub(super) const PARTS_AT_ONCE: usize = 16;
+
+/// The file that data is fetched for, if any.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ReadOf {
+    pub ino: Option<InodeId>,
+    pub is_strided: bool,
+}
 
 /// The stored data of a filesystem or snapshot, and its caches. It knows nothing of dirty data, and recalls nothing.
 #[derive(Clone)]
@@ -42,23 +52,18 @@ pub(crate) struct Fetcher {
 
 impl Fetcher {
     /// Fetches the data of a range, given its extents.
-    pub async fn fetch_all(
-        &self,
-        ino: Option<InodeId>,
-        parts: Vec<Extent>,
-        wanted: ByteRange,
-    ) -> Result<Vec<Bytes>, ReadError> {
+    pub async fn fetch_all(&self, of: ReadOf, parts: Vec<Extent>, wanted: ByteRange) -> Result<Vec<Bytes>, ReadError> {
         let timeout = self.shards.cluster.options().timeout;
         // Most small reads lie within one extent, and need no queue.
         if let [only] = &parts[..]
             && only.range == wanted
         {
-            return Box::pin(self.fetch_of(ino, only, &mut RetryBudget::new(timeout))).await;
+            return Box::pin(self.fetch_of(of, only, &mut RetryBudget::new(timeout))).await;
         }
         let mut fetched = futures::stream::iter(self.gather(&parts))
             .map(|read| {
                 Box::pin(async move {
-                    let pieces = self.fetch_of(ino, &read.source, &mut RetryBudget::new(timeout)).await;
+                    let pieces = self.fetch_of(of, &read.source, &mut RetryBudget::new(timeout)).await;
                     (read, pieces)
                 })
             })
@@ -88,19 +93,19 @@ impl Fetcher {
         gather(parts, !self.shards.cluster.has_credential())
     }
 
-    /// Fetches the data of an extent of the file `ino`.
+    /// Fetches the data of an extent.
     pub async fn fetch_of(
         &self,
-        ino: Option<InodeId>,
+        ReadOf { ino, is_strided }: ReadOf,
         part: &Extent,
         attempts: &mut RetryBudget,
     ) -> Result<Vec<Bytes>, ReadError> {
         match &part.location {
             Location::Hole => Ok(zeros(0, part.range.len).into_iter().collect()),
             Location::Inline(bytes) => Ok(vec![bytes.clone()]),
-            Location::Stripe(at) => self.fetch_stored(ino, *at, part.range.len as u32, attempts).await,
+            Location::Stripe(at) => self.fetch_stored(is_strided, *at, part.range.len as u32, attempts).await,
             Location::Compressed(frame) => {
-                self.fetch_frame(ino, frame, part.range.len as u32, attempts).await.map(|bytes| vec![bytes])
+                self.fetch_frame(is_strided, frame, part.range.len as u32, attempts).await.map(|bytes| vec![bytes])
             }
             // A recall would change the snapshot.
             Location::Object(object) if self.shards.fs.is_snapshot() => {
@@ -114,29 +119,51 @@ impl Fetcher {
     /// Reads `len` bytes of a compressed frame, fetching only the blocks that contain them.
     async fn fetch_frame(
         &self,
-        ino: Option<InodeId>,
+        is_strided: bool,
         frame: &FrameRef,
         len: u32,
         attempts: &mut RetryBudget,
     ) -> Result<Bytes, ReadError> {
         let window = frame.window(len);
         let at = StripeRef { offset: window.stored.start, ..frame.at };
-        let stored = self.fetch_stored(ino, at, window.stored.len() as u32, attempts).await?;
+        let stored = self.fetch_stored(is_strided, at, window.stored.len() as u32, attempts).await?;
         compress::decompress(frame, &window, joined(stored)).map_err(|error| {
             tracing::error!(%error, stripe = %at.stripe, "stored data does not decompress");
             ReadError::Failed(Errno::Io.into())
         })
     }
 
+    /// Starts fetching the data of the small ones among files with these extents. They usually share a few stripes.
+    pub fn fetch_small_files<'a>(&self, files: impl Iterator<Item = &'a [Extent]>) {
+        let (size, mut bytes) = (|extents: &[Extent]| extents.last().map_or(0, |last| last.range.end()), 0);
+        let small = files.filter(|extents| size(extents) <= SMALL_FILE_BYTES).take_while(|extents| {
+            bytes += size(extents);
+            bytes <= SMALL_FILES_BYTES
+        });
+        self.fetch_speculatively(small.flatten());
+    }
+
     /// Caches the extents in a reply, if it has any. They start at offset `from`.
     pub fn learn_extents(&self, ino: InodeId, from: u64, reply: MetaReply) {
-        let MetaReply::Extents { attr, extents, covered_to, class } = reply else { return };
+        self.learn_extents_and(ino, from, reply, |_| ());
+    }
+
+    /// [`Self::learn_extents`], and `look` under the same lock if there are any.
+    pub fn learn_extents_and<T>(
+        &self,
+        ino: InodeId,
+        from: u64,
+        reply: MetaReply,
+        look: impl FnOnce(&mut FileState) -> T,
+    ) -> Option<T> {
+        let MetaReply::Extents { attr, extents, covered_to, class } = reply else { return None };
         let file = self.files.get(ino);
         let mut state = file.lock();
         if state.flushing.is_none() {
             let range = ByteRange::between(from, covered_to);
             state.known.add(KnownExtents { range, attr, class, extents: Arc::new(extents) }, &self.files.extent_budget);
         }
+        Some(look(&mut state))
     }
 
     /// The extents of a range or of its beginning, from the cache or from the shard.
@@ -144,6 +171,8 @@ impl Fetcher {
         if let Some(known) = self.cached_extents(file, range) {
             return Ok(known);
         }
+        let acquired = self.shards.acquire_to_read(file.ino).await;
+        self.fetch_small_files(acquired.iter().filter_map(|file| file.extents.as_deref()));
         if let Some(known) = Box::pin(self.fetch_planned(file, range)).await? {
             return Ok(known);
         }
@@ -197,7 +226,7 @@ impl Fetcher {
 
     /// The cached extents, if the file's attributes are cached and have the same version.
     fn cached_extents(&self, file: &File, range: ByteRange) -> Option<KnownExtents> {
-        self.extents_in(file.ino, &mut file.lock(), range)
+        self.extents_in(file.ino, &mut file.lock_to_read(), range)
     }
 
     /// [`Self::cached_extents`] under the file's lock.

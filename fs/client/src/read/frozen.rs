@@ -92,7 +92,7 @@ impl FrozenReader {
     /// the data has been moved, evicted or deleted.
     pub async fn read_mapped(&self, extents: &[Extent], range: ByteRange) -> Result<Option<Vec<Bytes>>, ClientError> {
         let parts = extents.iter().filter_map(|extent| extent.clip(range)).collect();
-        match self.fs.fetcher.fetch_all(None, parts, range).await {
+        match self.fs.fetcher.fetch_all(Default::default(), parts, range).await {
             Ok(pieces) => Ok(Some(pieces)),
             Err(ReadError::Gone) => Ok(None),
             Err(ReadError::Failed(error)) => Err(error),

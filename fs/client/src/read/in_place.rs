@@ -27,7 +27,7 @@ impl Reader {
                 return Ok(None);
             }
             let range = ByteRange::new(offset, len.into());
-            let View { unstored, known, size } = self.view(&file, range).await?;
+            let View { unstored, known, size, .. } = self.view(&file, range).await?;
             if offset >= size || !unstored.is_empty() {
                 return Ok(None);
             }

@@ -197,7 +197,8 @@ impl SnapshotReader {
         parts: Vec<Extent>,
         wanted: ByteRange,
     ) -> Result<Option<Vec<Bytes>>, ClientError> {
-        let result = match Box::pin(self.fs.fetcher.fetch_all(Some(ino), parts, wanted)).await {
+        let of = crate::read::fetcher::ReadOf { ino: Some(ino), is_strided: false };
+        let result = match Box::pin(self.fs.fetcher.fetch_all(of, parts, wanted)).await {
             Ok(pieces) => return Ok(Some(pieces)),
             Err(ReadError::Gone) => Ok(None),
             Err(ReadError::Failed(error @ ClientError::Tier(_))) => Err(error),

@@ -5,19 +5,21 @@
 //! error or when a batch is late. The caller then takes the [general path](super::hedge), which hedges, rebuilds and
 //! retries. A drive that was late stays there until it is on time, so that it holds back no other drive of its host.
 //!
-//! Reads fill the first loop before they use the next, because batches are larger in fewer loops. In a deep queue, a
-//! read also waits for others to the same host, but only until the batches that are in flight have ended.
+//! Reads fill the first loop before they use the next, because batches are larger in fewer loops. The first loop also
+//! waits for the reads that have been submitted already, while the [`Plug`] is set.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use forebay_cache::HedgePolicy;
-use forebay_direct::BufferPool;
+use forebay_direct::{BufferPool, Plug};
 use forebay_erasure::Piece;
 use forebay_net::Peer;
 use forebay_types::{DriveId, HostId, StripeId, limits};
@@ -42,10 +44,10 @@ const UNQUEUED: usize = 2;
 const LOOPS: usize = 16;
 /// A loop with this many reads is passed over, unless it is the last.
 const READS_PER_LOOP: usize = 128;
-/// In a deep queue, a smaller batch than this waits. A message costs both sides several times as much as a read in it.
-const WANTED_READS: usize = 4;
-/// A loop's queue is deep from this many reads on, if those are enough to fill a batch for most hosts.
-const DEEP_READS: usize = 16;
+/// After this many reads were in flight, the next ones probably come together too, so even the first of them are queued.
+const DEEP_READS: usize = 8;
+/// The longest wait for the plug. Only a request that the kernel has withdrawn makes it that long.
+const MAX_PLUGGED: Duration = Duration::from_millis(10);
 /// A batch is late after this many hedge delays. It is slower than one read, and giving it up costs a request for each.
 const LATE_DELAYS: u32 = 2;
 
@@ -54,6 +56,9 @@ pub(super) struct GetQueues {
     cluster: Cluster,
     hedge_policy: Arc<[Mutex<HedgePolicy>; 2]>,
     entrances: [Entrance; LOOPS],
+    plug: Arc<Plug>,
+    /// How many more reads are queued although they are alone.
+    after_deep: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -78,8 +83,8 @@ struct Read {
 }
 
 impl GetQueues {
-    pub fn new(cluster: Cluster, hedge_policy: Arc<[Mutex<HedgePolicy>; 2]>) -> Self {
-        Self { cluster, hedge_policy, entrances: Default::default() }
+    pub fn new(cluster: Cluster, hedge_policy: Arc<[Mutex<HedgePolicy>; 2]>, plug: Arc<Plug>) -> Self {
+        Self { cluster, hedge_policy, entrances: Default::default(), plug, after_deep: AtomicUsize::new(0) }
     }
 
     /// Queues a read, unless the caller should send it. It counts as in flight until the first value is dropped.
@@ -94,20 +99,26 @@ impl GetQueues {
         let has_room = |entrance: &Entrance| entrance.in_flight.load(Relaxed) < READS_PER_LOOP;
         let number = self.entrances.iter().position(has_room).unwrap_or(LOOPS - 1);
         let Entrance { in_flight, inbox } = &self.entrances[number];
-        let is_alone = in_flight.fetch_add(1, Relaxed) < UNQUEUED && number == 0;
+        let others = in_flight.fetch_add(1, Relaxed);
         let counted = DropGuard::new(in_flight, |in_flight| {
             in_flight.fetch_sub(1, Relaxed);
         });
-        if is_alone {
+        if others == DEEP_READS {
+            self.after_deep.store(UNQUEUED, Relaxed);
+        }
+        let follows_deep = || self.after_deep.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
+        if others < UNQUEUED && number == 0 && !follows_deep() {
             return Some((counted, None));
         }
         let inbox = inbox.get_or_init(|| {
             let (inbox, reads) = mpsc::unbounded_channel();
-            tokio::spawn(Loop::new(self.cluster.clone(), self.hedge_policy.clone()).run(reads));
+            let plug = if number == 0 { self.plug.clone() } else { Arc::default() };
+            tokio::spawn(Loop::new(self.cluster.clone(), self.hedge_policy.clone()).run(reads, plug));
             inbox
         });
         let (caller, outcome) = oneshot::channel();
         let (index, first_block, blocks) = (piece.index, piece.blocks.start, piece.blocks.len() as u32);
+        self.plug.add_read();
         // If the loop has ended with its runtime, this closes `outcome`.
         let _ = inbox.send(Read { stripe, index, first_block, blocks, caller });
         Some((counted, Some(outcome)))
@@ -120,13 +131,11 @@ struct Routed {
     caller: oneshot::Sender<Outcome>,
 }
 
-/// The reads for one host that have not been sent.
+/// The reads for one host.
 struct Queue {
     reads: Vec<Routed>,
     /// The shortest of theirs.
     hedge_delay: Duration,
-    /// It waits at most for the batches with lower numbers. `None` until the iteration that has begun it ends.
-    behind: Option<u64>,
 }
 
 /// A request in flight.
@@ -143,7 +152,8 @@ struct Loop {
     map: Option<Arc<ClusterMap>>,
     /// Those of the map's hosts that have been used.
     peers: FxHashMap<HostId, Peer>,
-    queues: BTreeMap<HostId, Queue>,
+    /// The drive, blocks and latency of reads that the hedge policy does not know yet.
+    latencies: Vec<(DriveId, u32, Duration)>,
     /// By number. A batch that is late leaves this before its request has ended.
     batches: BTreeMap<u64, Batch>,
     next_number: u64,
@@ -156,27 +166,35 @@ fn of_hot_drives(hedge_policy: &[Mutex<HedgePolicy>; 2]) -> MutexGuard<'_, Hedge
 
 impl Loop {
     fn new(cluster: Cluster, hedge_policy: Arc<[Mutex<HedgePolicy>; 2]>) -> Self {
-        let (peers, queues, batches, requests) = Default::default();
-        Self { cluster, hedge_policy, map: None, peers, queues, batches, next_number: 0, requests }
+        let (peers, latencies, batches, requests) = Default::default();
+        Self { cluster, hedge_policy, map: None, peers, latencies, batches, next_number: 0, requests }
     }
 
-    async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Read>) {
+    async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Read>, plug: Arc<Plug>) {
         let (mut timer, mut reads, mut replies) = (pin!(tokio::time::sleep(Duration::ZERO)), Vec::new(), Vec::new());
+        // While reads wait for the plug: its turn, and until when.
+        let mut plugged: Option<(u64, Instant)> = None;
         loop {
+            let released = poll_fn(|task| {
+                plug.set_sender(task.waker());
+                if plugged.is_some_and(|(turn, _)| !plug.is_in(turn)) { Poll::Ready(()) } else { Poll::Pending }
+            });
             tokio::select! {
                 biased;
                 Some(reply) = self.requests.next() => replies.push(reply),
+                () = released => {}
                 // After a pause of the process, the connections' tasks may have the replies.
-                () = &mut timer, if !self.batches.is_empty() => tokio::task::yield_now().await,
-                read = inbox.recv() => {
+                () = &mut timer, if !self.batches.is_empty() || plugged.is_some() => tokio::task::yield_now().await,
+                read = inbox.recv(), if plugged.is_none() => {
                     let Some(read) = read else { return };
                     reads.push(read);
-                    // The tasks that are ready may add their reads.
-                    tokio::task::yield_now().await;
+                    if plug.add_read().is_none() {
+                        // The tasks that are ready may add their reads.
+                        tokio::task::yield_now().await;
+                    }
                 }
             }
             replies.extend(std::iter::from_fn(|| self.requests.next().now_or_never().flatten()));
-            reads.extend(std::iter::from_fn(|| inbox.try_recv().ok()));
             let now = Instant::now();
             self.deliver(&mut replies, now);
             for (_, late) in self.batches.extract_if(.., |_, batch| batch.late_at <= now) {
@@ -184,10 +202,22 @@ impl Loop {
                 // A caller may have left.
                 late.reads.into_iter().for_each(|read| drop(read.caller.send(Err(late.sent_at))));
             }
-            self.route(&mut reads);
-            self.send_due(now);
+            plugged = match plugged {
+                None if reads.is_empty() && inbox.is_empty() => None,
+                None => plug.add_read().map(|turn| (turn, now + MAX_PLUGGED)),
+                Some((_, until)) if until <= now => {
+                    plug.release();
+                    None
+                }
+                Some((turn, _)) => plugged.filter(|_| plug.is_in(turn)),
+            };
+            if plugged.is_none() {
+                reads.extend(std::iter::from_fn(|| inbox.try_recv().ok()));
+                let queues = self.route(&mut reads);
+                self.send(queues, now);
+            }
             // Setting a timer takes a lock of the runtime, so one that is too early is left to expire.
-            if let Some(next) = self.batches.values().map(|batch| batch.late_at).min()
+            if let Some(next) = self.batches.values().map(|batch| batch.late_at).chain(plugged.map(|it| it.1)).min()
                 && !(now < timer.deadline() && timer.deadline() <= next)
             {
                 timer.as_mut().reset(next);
@@ -195,9 +225,8 @@ impl Loop {
         }
     }
 
-    /// Passes replies on to the callers, and records the latencies of the reads that they complete.
+    /// Passes replies on to the callers, and keeps the latencies of the reads that they complete.
     fn deliver(&mut self, replies: &mut Vec<(u64, batch::Reply)>, now: Instant) {
-        let mut latencies = Vec::new();
         for (number, reply) in replies.drain(..) {
             let Some(Batch { host, reads, sent_at, .. }) = self.batches.remove(&number) else { continue };
             let found = reply.unwrap_or_else(|_| {
@@ -207,52 +236,38 @@ impl Loop {
             });
             for (index, Routed { get, caller }) in reads.into_iter().enumerate() {
                 let blocks = found.get(index).and_then(Option::as_ref).map(detached);
-                latencies.extend(blocks.is_some().then_some((get.drive, get.blocks, now - sent_at)));
+                self.latencies.extend(blocks.is_some().then_some((get.drive, get.blocks, now - sent_at)));
                 let _ = caller.send(blocks.ok_or(sent_at));
             }
         }
-        if !latencies.is_empty() {
-            let mut policy = of_hot_drives(&self.hedge_policy);
-            latencies.into_iter().for_each(|(drive, blocks, time)| policy.took(drive, blocks, time.as_nanos() as u64));
-        }
     }
 
-    /// Moves reads to the queues of their hosts, and drops those that are not for the short path.
-    fn route(&mut self, reads: &mut Vec<Read>) {
-        if reads.is_empty() {
-            return;
+    /// Sorts reads by host, and drops those that are not for the short path. The hedge policy learns the latencies first.
+    fn route(&mut self, reads: &mut Vec<Read>) -> BTreeMap<HostId, Queue> {
+        let mut queues = BTreeMap::new();
+        // The whole node shares the policy's lock, so latencies alone take it only when no more are to come.
+        if reads.is_empty() && (self.latencies.is_empty() || !self.batches.is_empty()) {
+            return queues;
         }
         if self.map.as_ref().is_none_or(|map| map.epoch < self.cluster.epoch()) {
             self.map = self.cluster.known_map();
             self.peers.clear();
         }
         let mut policy = of_hot_drives(&self.hedge_policy);
+        self.latencies.drain(..).for_each(|(drive, blocks, time)| policy.took(drive, blocks, time.as_nanos() as u64));
         for Read { stripe, index, first_block, blocks, caller } in reads.drain(..) {
             let Some((host, drive)) = self.map.as_ref().and_then(|map| source(map, stripe, index)) else { continue };
             let Some(hedge_delay) = policy.begin_if_on_time(drive, blocks).map(Duration::from_nanos) else { continue };
-            let queue = self.queues.entry(host).or_insert(Queue { reads: Vec::new(), hedge_delay, behind: None });
+            let queue = queues.entry(host).or_insert(Queue { reads: Vec::new(), hedge_delay });
             queue.hedge_delay = queue.hedge_delay.min(hedge_delay);
             queue.reads.push(Routed { get: GetChunk { drive, stripe, index, first_block, blocks }, caller });
         }
+        queues
     }
 
-    fn send_due(&mut self, now: Instant) {
-        let hosts = self.map.as_ref().map_or(0, |map| map.hosts.len());
-        let depth = self.queues.values().map(|queue| queue.reads.len()).sum::<usize>()
-            + self.batches.values().map(|batch| batch.reads.len()).sum::<usize>();
-        let is_deep = depth >= DEEP_READS.max(hosts * (WANTED_READS - 1));
-        self.send(now, |queue| queue.reads.len() >= WANTED_READS || (queue.behind.is_none() && !is_deep));
-        let (oldest, next) = (self.batches.keys().next().copied(), self.next_number);
-        self.send(now, |queue| {
-            let behind = *queue.behind.get_or_insert(next);
-            oldest.is_none_or(|oldest| oldest >= behind)
-        });
-    }
-
-    /// Sends the queues that are due.
-    fn send(&mut self, now: Instant, mut is_due: impl FnMut(&mut Queue) -> bool) {
+    fn send(&mut self, queues: BTreeMap<HostId, Queue>, now: Instant) {
         let Some(map) = &self.map else { return };
-        for (host, Queue { mut reads, hedge_delay, .. }) in self.queues.extract_if(.., |_, queue| is_due(queue)) {
+        for (host, Queue { mut reads, hedge_delay }) in queues {
             let Some(peer) = self.peers.get(&host).cloned().or_else(|| self.cluster.host(map, host)) else { continue };
             self.peers.entry(host).or_insert_with(|| peer.clone());
             reads.sort_by_key(|read| read.get.drive);

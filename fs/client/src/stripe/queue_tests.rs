@@ -56,8 +56,8 @@ async fn concurrent_small_reads_take_one_request_per_host_and_survive_what_singl
     assert_eq!(at_depth(UNQUEUED).await, UNQUEUED);
     assert_eq!(at_depth(32).await, UNQUEUED + 4);
     on_one_host(&bench);
-    assert_eq!(at_depth(32).await, UNQUEUED + 1);
-    assert_eq!(at_depth(UNQUEUED + GETS_PER_BATCH + 1).await, UNQUEUED + 2);
+    assert_eq!([at_depth(32).await, at_depth(GETS_PER_BATCH + 1).await], [1, 2]);
+    assert_eq!([at_depth(UNQUEUED).await, at_depth(UNQUEUED).await], [1, UNQUEUED], "lone reads skip the loop again");
     let loops = || bench.stripes.queues.iter().flat_map(|it| &it.entrances).filter_map(|it| it.inbox.get()).count();
     assert_eq!(loops(), 1);
     at_depth(2 * READS_PER_LOOP + 1).await;
@@ -92,22 +92,28 @@ async fn a_stalled_drive_holds_back_no_other_drive_of_its_host() {
 }
 
 #[tokio::test]
-async fn a_read_waits_for_others_only_in_a_deep_queue_and_behind_older_batches() {
+async fn reads_that_trickle_in_under_the_plug_share_a_request_and_outlast_a_lost_release() {
     let bench = Bench::with_timeout(NEVER).await;
+    on_one_host(&bench);
     set_hedge_delay(&bench, NEVER);
-    let mut one = Loop::new(bench.stripes.cluster.clone(), bench.stripes.hedge_policy.clone());
-    // Returns the number of reads that wait afterwards.
-    let add = |one: &mut Loop, index: u8, count: usize| {
-        let read = |_| Read { stripe: bench.at.stripe, index, first_block: 0, blocks: 1, caller: oneshot::channel().0 };
-        one.route(&mut (0..count).map(read).collect());
-        one.send_due(Instant::now());
-        one.queues.values().map(|queue| queue.reads.len()).sum::<usize>()
+    let plug = bench.stripes.plug.clone();
+    let trickle = async || {
+        let mut outcomes = Vec::new();
+        for index in 0..4 {
+            outcomes.push(plug.around(|| offer(&bench, index), |_| index < 3));
+            for _ in 0..8 {
+                tokio::task::yield_now().await;
+            }
+        }
+        assert!(join_all(outcomes).await.iter().all(|outcome| matches!(outcome, Ok(Ok(_)))));
+        bench.drives.reads.swap(0, Relaxed)
     };
-    assert_eq!([add(&mut one, 0, 1), add(&mut one, 1, 1), add(&mut one, 0, 30)], [0, 0, 0]);
-    assert_eq!([add(&mut one, 1, WANTED_READS - 1), add(&mut one, 1, 1)], [WANTED_READS - 1, 0]);
-    assert_eq!(add(&mut one, 2, 1), 1);
-    let older = one.next_number;
-    assert_eq!(add(&mut one, 3, 32), 1);
-    one.deliver(&mut (0..older).map(|number| (number, Ok(Arc::default()))).collect(), Instant::now());
-    assert_eq!(add(&mut one, 0, 0), 0);
+    // A pause of this process can outlast the wait for the plug.
+    let mut attempts = 0;
+    while trickle().await != 1 {
+        attempts += 1;
+        assert!(attempts < 100, "the reads never share a request");
+    }
+    assert!(matches!(plug.around(|| offer(&bench, 0), |_| true).await, Ok(Ok(_))));
+    assert_eq!(plug.add_read(), None, "later reads do not wait");
 }

@@ -9,6 +9,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use forebay_direct::Plug;
 use nix::errno::Errno;
 use tokio::runtime::Handle;
 
@@ -16,7 +17,7 @@ use super::pause::Gate;
 use super::pending::{Context, PARKED, Pending};
 use super::permits::{Permit, Permits};
 use super::requests::Requests;
-use super::runner::Runner;
+use super::runner::{NewJob, Runner};
 use crate::Filesystem;
 use crate::abi::{Dialect, NodeId, Opcode, Operation, Reply, Request, decode};
 use crate::transport::{Lane, Received, Ticket};
@@ -58,6 +59,8 @@ impl<F: Filesystem> Dispatcher<F> {
     pub fn serve(&self, lane: &mut dyn Lane, gate: &Gate) -> std::io::Result<()> {
         let _within = self.runtime.enter();
         let (mut place, reader, runner) = (None, gate.enter(), Runner::start(&self.runtime));
+        let plug = self.filesystem.plug();
+        let release = || plug.into_iter().for_each(Plug::release);
         loop {
             reader.pass();
             let (bytes, ticket) = match lane.receive()? {
@@ -66,10 +69,18 @@ impl<F: Filesystem> Dispatcher<F> {
                 Received::End => return Ok(()),
             };
             reader.has_read();
-            if let Some((pending, operation)) = self.take(bytes, ticket) {
-                let is_small_read = matches!(&operation, Operation::Read(read) if read.size < SMALL_READ_BYTES);
-                let runner = is_small_read.then_some(&runner);
-                self.begin(pending.clone(), || self.execute(pending, operation), &mut place, runner);
+            let Some((pending, operation)) = self.take(bytes, ticket) else {
+                release();
+                continue;
+            };
+            let is_small_read = matches!(&operation, Operation::Read(read) if read.size < SMALL_READ_BYTES);
+            let runner = is_small_read.then_some(&runner);
+            let begin = || self.begin(pending.clone(), || self.execute(pending, operation), &mut place, runner);
+            if let Some(plug) = plug.filter(|_| is_small_read) {
+                plug.around(begin, |()| lane.has_request());
+            } else {
+                release();
+                begin();
             }
         }
     }
@@ -166,7 +177,7 @@ impl<F: Filesystem> Dispatcher<F> {
         let mut at = place.take().unwrap_or_else(|| Box::pin(None));
         at.set(Some(work()));
         let job = runner.map(Runner::job);
-        let waker = job.clone().map(Waker::from);
+        let waker = job.as_ref().map(NewJob::waker);
         let mut task = std::task::Context::from_waker(waker.as_ref().unwrap_or(Waker::noop()));
         match catch_unwind(AssertUnwindSafe(|| poll_at(&mut at, &mut task).is_ready())) {
             Ok(true) => {

@@ -15,6 +15,7 @@
 mod blocking;
 mod caller;
 mod dispatch;
+mod guards;
 mod negotiate;
 mod notifier;
 pub mod own_calls;
@@ -25,6 +26,7 @@ mod probe;
 mod process;
 mod requests;
 mod runner;
+mod standby;
 
 use std::io;
 use std::sync::Arc;
@@ -37,7 +39,7 @@ use tokio::sync::oneshot;
 
 use crate::Filesystem;
 use crate::abi::{DecodeError, Dialect, Operation, Reply, decode};
-use crate::transport::{Classic, Lane, Received, Transport, pin};
+use crate::transport::{Classic, Lane, Received, Transport};
 use dispatch::Dispatcher;
 use pause::Gate;
 use permits::Permits;
@@ -51,6 +53,7 @@ pub use pause::{Control, LockWait};
 pub use pending::Context;
 pub use probe::{Probe, Probed};
 pub use process::{exit_status, until_ended};
+pub use standby::{SkippedFlush, Standby};
 
 /// Buffer space for a request's headers, in addition to its data.
 const REQUEST_FIXED_BYTES: usize = 4096;
@@ -181,11 +184,7 @@ impl Session {
         thread("fuse-watch", move || watcher.0.watch(|| watcher.1.progress()))?;
         for mut lane in lanes {
             let (dispatcher, over, gate) = (dispatcher.clone(), over.clone(), gate.clone());
-            let core = lane.core();
-            thread(if core.is_some() { "fuse-poller" } else { "fuse-reader" }, move || {
-                if let Some(Err(error)) = core.map(pin) {
-                    tracing::warn!(?core, %error, "cannot pin a request thread, so it polls on any core");
-                }
+            thread(if lane.is_poller() { "fuse-poller" } else { "fuse-reader" }, move || {
                 over.lane(dispatcher.serve(&mut *lane, &gate));
             })?;
         }

@@ -11,6 +11,7 @@ use futures::task::AtomicWaker;
 use nix::errno::Errno;
 use tokio::sync::Notify;
 
+use super::guards::Guards;
 use crate::abi::{Caller, Header, NodeId, Opcode, Operation, Reply};
 use crate::transport::Ticket;
 
@@ -21,14 +22,6 @@ pub(super) const PARKED: Errno = Errno::ERESTART;
 const RESENT: u64 = 1 << 63;
 
 type Cleanup = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-#[derive(Default)]
-struct DueReply {
-    /// Taken by whichever side sends the reply.
-    ticket: Option<Ticket>,
-    /// Guards that are dropped after the reply is sent.
-    held: Vec<Box<dyn Send>>,
-}
 
 /// A request in flight.
 pub(super) struct Pending {
@@ -49,9 +42,12 @@ pub(super) struct Pending {
     /// Cleanup to await before replying with `EINTR`.
     before_interruption: Mutex<Option<Cleanup>>,
     parts: AtomicBool,
-    reply: Mutex<DueReply>,
-    /// Whether the ticket is still there. It changes under the lock of `reply`.
-    is_open: AtomicBool,
+    /// Taken by whichever side sends the reply.
+    ticket: Ticket,
+    /// Dropped after the reply is sent.
+    held: Guards,
+    /// Its handler has ended.
+    pub is_over: AtomicBool,
     /// The errno it was cancelled with, or 0.
     broken: AtomicI32,
     /// When it was cancelled.
@@ -74,8 +70,9 @@ impl Pending {
             acts_as: OnceLock::new(),
             before_interruption: Mutex::default(),
             parts: AtomicBool::new(false),
-            reply: Mutex::new(DueReply { ticket: Some(ticket), held: Vec::new() }),
-            is_open: AtomicBool::new(true),
+            ticket,
+            held: Guards::default(),
+            is_over: AtomicBool::new(false),
             broken: AtomicI32::new(0),
             cancelled_at: OnceLock::new(),
             handler: AtomicWaker::new(),
@@ -87,35 +84,26 @@ impl Pending {
         self.header.caller.pid
     }
 
-    fn take_reply(&self) -> DueReply {
-        if !self.is_open() {
-            return DueReply::default();
-        }
-        let mut reply = self.reply.lock().unwrap_or_else(PoisonError::into_inner);
-        self.is_open.store(false, Ordering::Release);
-        if reply.ticket.is_some() { std::mem::take(&mut *reply) } else { DueReply::default() }
-    }
-
     /// Takes over the duty to reply, unless a reply has been sent.
     pub fn take_ticket(&self) -> Option<Ticket> {
-        self.take_reply().ticket
+        self.ticket.take().inspect(|_| self.held.clear())
     }
 
     /// Sends the reply, unless one has already been sent.
     pub fn answer(&self, answer: Result<Reply, Errno>) {
-        let DueReply { ticket: Some(ticket), held } = self.take_reply() else { return };
+        let Some(ticket) = self.ticket.take() else { return };
         let Header { opcode, unique, node, .. } = self.header;
         match ticket.answer(answer).map_err(|error| (error.raw_os_error(), error)) {
             // The mount ended or was aborted before the reply.
             Ok(()) | Err((Some(nix::libc::ENOENT | nix::libc::ENODEV | nix::libc::EPERM), _)) => {}
             Err((_, error)) => tracing::error!(?opcode, unique, node = node.0, %error, "the kernel rejected a reply"),
         }
-        drop(held);
+        self.held.clear();
     }
 
     /// Whether no reply has been sent yet.
     pub fn is_open(&self) -> bool {
-        self.is_open.load(Ordering::Acquire)
+        self.ticket.is_due()
     }
 
     /// Cancels the request. Its handler stops and replies with `errno`.
@@ -218,7 +206,7 @@ impl Context {
 
     /// Keeps `guard` alive until the reply has been written to the kernel.
     pub fn hold(&self, guard: impl Send + 'static) {
-        self.pending.reply.lock().unwrap_or_else(PoisonError::into_inner).held.push(Box::new(guard));
+        self.pending.held.add(Box::new(guard));
     }
 
     /// Delays an `EINTR` reply until `parting` completes. It must complete by itself soon after the method's future is

@@ -1,6 +1,6 @@
 //! Monitors waiting requests, and cancels them on a signal, on the caller's exit or at their deadline.
 //!
-//! The dispatcher adds a request that does not complete at once, and removes it after the reply. An INTERRUPT can
+//! The dispatcher adds a request that does not complete at once, and marks it as over after the reply. An INTERRUPT can
 //! arrive on another lane, and so before its request; its id is kept and applied when the request is added. One thread
 //! checks all waiting requests every 250 ms, and sleeps while there are none.
 //!
@@ -75,17 +75,42 @@ pub(super) struct Requests {
 
 #[derive(Default)]
 #[repr(align(128))]
-struct Part(Mutex<Waiting>);
+struct Part {
+    waiting: Mutex<Waiting>,
+    /// Whether it has requests. It changes under the lock.
+    is_used: AtomicBool,
+}
 
 #[derive(Default)]
 struct Waiting {
+    /// Those that are over leave in batches, which spares each a second lock.
     requests: HashMap<u64, Arc<Pending>>,
+    /// The size at which the next batch leaves.
+    prune_at: usize,
     early: VecDeque<u64>,
+}
+
+impl Waiting {
+    fn prune(&mut self) {
+        self.requests.retain(|_, request| !request.is_over.load(Ordering::Acquire));
+        self.prune_at = 2 * self.requests.len() + 2;
+    }
 }
 
 impl Part {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::SeqCst)
+    }
+
+    fn requests(&self) -> Vec<Arc<Pending>> {
+        let mut waiting = self.lock();
+        waiting.prune();
+        self.is_used.store(!waiting.requests.is_empty(), Ordering::SeqCst);
+        waiting.requests.values().cloned().collect()
     }
 }
 
@@ -110,19 +135,26 @@ impl Requests {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn part(&self, unique: u64) -> MutexGuard<'_, Waiting> {
+    fn part(&self, unique: u64) -> &Part {
         // The kernel's ids are even.
-        self.parts[(unique / 2) as usize % PARTS].lock()
+        &self.parts[(unique / 2) as usize % PARTS]
     }
 
     fn waiting(&self) -> Vec<Arc<Pending>> {
-        self.parts.iter().flat_map(|part| Vec::from_iter(part.lock().requests.values().cloned())).collect()
+        self.parts.iter().filter(|part| part.is_used()).flat_map(Part::requests).collect()
     }
 
     /// Adds a waiting request.
     pub fn add(&self, request: &Arc<Pending>) {
-        let mut part = self.part(request.header.unique);
+        let own = self.part(request.header.unique);
+        let mut part = own.lock();
+        if part.requests.len() >= part.prune_at {
+            part.prune();
+        }
         part.requests.insert(request.header.unique, request.clone());
+        if !own.is_used() {
+            own.is_used.store(true, Ordering::SeqCst);
+        }
         let early = part.early.iter().position(|unique| *unique == request.header.unique);
         if let Some(place) = early {
             part.early.remove(place);
@@ -145,7 +177,7 @@ impl Requests {
 
     /// Removes a request after its reply.
     pub fn remove(&self, request: &Pending) {
-        self.part(request.header.unique).requests.remove(&request.header.unique);
+        request.is_over.store(true, Ordering::Release);
         if self.told.load(Ordering::Relaxed) && request.broken().is_none() {
             self.told.store(false, Ordering::Relaxed);
         }
@@ -153,8 +185,8 @@ impl Requests {
 
     /// Handles INTERRUPT: the caller of request `unique` has received a signal.
     pub fn interrupt(&self, unique: u64) {
-        let mut part = self.part(unique);
-        match part.requests.get(&unique).cloned() {
+        let mut part = self.part(unique).lock();
+        match part.requests.get(&unique).filter(|request| !request.is_over.load(Ordering::Acquire)).cloned() {
             Some(request) => {
                 drop(part);
                 self.signalled(&request);
@@ -213,7 +245,7 @@ impl Requests {
             let mut table = self.lock();
             loop {
                 self.is_asleep.store(true, Ordering::SeqCst);
-                if table.over || self.parts.iter().any(|part| !part.lock().requests.is_empty()) {
+                if table.over || self.parts.iter().any(Part::is_used) {
                     break;
                 }
                 table = self.busy.wait(table).unwrap_or_else(PoisonError::into_inner);

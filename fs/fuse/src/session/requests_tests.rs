@@ -102,6 +102,35 @@ fn interrupt_before_its_request_is_applied() {
 }
 
 #[test]
+fn ended_requests_do_not_pile_up_and_are_not_waited_for() {
+    let stage = Stage::new(60_000);
+    stage.requests.add(&stage.lookup(0, 1));
+    for unique in 1..10_000 {
+        let request = stage.lookup(unique, 2);
+        stage.requests.add(&request);
+        request.answer(Err(Errno::ENOENT));
+        stage.requests.remove(&request);
+    }
+    assert!(stage.requests.parts.iter().all(|part| part.lock().requests.len() <= 4));
+    assert_eq!(stage.requests.unfinished(), [(Opcode::Lookup, 1)]);
+}
+
+#[test]
+fn guards_outlast_the_one_reply_that_is_sent() {
+    let (stage, replies_at_drop) = (Stage::new(60_000), Arc::new(Mutex::new(Vec::new())));
+    let at = Context { pending: stage.lookup(2, 1) };
+    for number in 0..3 {
+        let (told, seen) = (stage.told.clone(), replies_at_drop.clone());
+        at.hold(std::mem::DropGuard::new((), move |()| {
+            seen.lock().unwrap().push((number, told.0.lock().unwrap().len()));
+        }));
+    }
+    std::thread::scope(|threads| (0..4).for_each(|_| _ = threads.spawn(|| at.pending.answer(Err(Errno::ENOENT)))));
+    assert_eq!(*replies_at_drop.lock().unwrap(), [(0, 1), (1, 1), (2, 1)]);
+    assert_eq!(stage.told.0.lock().unwrap().len(), 1);
+}
+
+#[test]
 fn unmatched_interrupts_are_bounded() {
     let stage = Stage::new(60_000);
     (0..10_000).for_each(|unique| stage.requests.interrupt(unique));

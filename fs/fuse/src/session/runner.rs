@@ -2,18 +2,20 @@
 //!
 //! A future is polled first on the thread that has made it, already with its final waker. So no other thread is woken,
 //! and it is not polled again, before the event that it waits for.
+#![allow(unsafe_code, reason = "a job's state already gives its future to one thread")]
 
+use std::cell::UnsafeCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::AcqRel;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-/// A thread is polling the job, or has yet to [start](Job::start) it.
+/// A thread is polling the job, or has yet to [start](NewJob::start) it.
 const HELD: u8 = 1;
 /// The job is in the runner's queue, or goes there when it is no longer held.
 const WOKEN: u8 = 2;
@@ -22,11 +24,18 @@ const WOKEN: u8 = 2;
 pub(super) struct Runner(mpsc::UnboundedSender<Arc<Job>>);
 
 /// A future and its waker. Only the clones of that keep it alive.
-pub(super) struct Job {
+struct Job {
     state: AtomicU8,
-    work: Mutex<Option<BoxFuture<'static, ()>>>,
+    /// Only the thread that has set [`HELD`] uses it.
+    work: UnsafeCell<Option<BoxFuture<'static, ()>>>,
     queue: mpsc::UnboundedSender<Arc<Job>>,
 }
+
+// SAFETY: one thread at a time uses `work`, which is `Send`, and the changes of `state` order those uses.
+unsafe impl Sync for Job {}
+
+/// A job that has no future yet. It remembers being woken.
+pub(super) struct NewJob(Arc<Job>);
 
 impl Runner {
     pub fn start(runtime: &Handle) -> Self {
@@ -39,23 +48,30 @@ impl Runner {
         Self(queue)
     }
 
-    /// A job that has no future yet. It remembers being woken.
-    pub fn job(&self) -> Arc<Job> {
-        Arc::new(Job { state: AtomicU8::new(HELD), work: Mutex::default(), queue: self.0.clone() })
+    pub fn job(&self) -> NewJob {
+        NewJob(Arc::new(Job { state: AtomicU8::new(HELD), work: UnsafeCell::default(), queue: self.0.clone() }))
+    }
+}
+
+impl NewJob {
+    pub fn waker(&self) -> Waker {
+        self.0.clone().into()
+    }
+
+    /// Takes over a future that has been polled with this job's waker.
+    pub fn start(self, work: BoxFuture<'static, ()>) {
+        // SAFETY: the job has been held since it was made, so it has never been queued.
+        unsafe { *self.0.work.get() = Some(work) };
+        self.0.release();
     }
 }
 
 impl Job {
-    /// Takes over a future that has been polled with this job as its waker.
-    pub fn start(self: Arc<Self>, work: BoxFuture<'static, ()>) {
-        *self.work.lock().unwrap_or_else(PoisonError::into_inner) = Some(work);
-        self.release();
-    }
-
     /// A job that has ended stays held, so it is never queued again.
     fn poll(self: Arc<Self>) {
         self.state.swap(HELD, AcqRel);
-        let (waker, mut work) = (Waker::from(self.clone()), self.work.lock().unwrap_or_else(PoisonError::into_inner));
+        // SAFETY: a job is queued once each time that it is both released and woken, and it is now held again.
+        let (waker, work) = (Waker::from(self.clone()), unsafe { &mut *self.work.get() });
         // As with a task, a panic ends only this future, also if it is in a destructor.
         let polled = catch_unwind(AssertUnwindSafe(|| {
             let mut future = work.take()?;
@@ -63,7 +79,6 @@ impl Job {
         }));
         if let Ok(Some(future)) = polled {
             *work = Some(future);
-            drop(work);
             self.release();
         }
     }

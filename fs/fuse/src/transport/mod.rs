@@ -17,6 +17,7 @@ mod polling;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use bytes::Bytes;
 use nix::errno::Errno;
@@ -27,7 +28,6 @@ pub use backing::{Backing, Backings};
 pub use block::{LoopDevice, hold_namespace};
 pub use classic::{Classic, Lanes};
 pub use device::{Device, MountFlags, MountSettings};
-pub(crate) use polling::pin;
 pub use polling::unpin;
 
 /// A connection to the kernel.
@@ -47,9 +47,14 @@ pub trait Lane: Send {
     /// Waits for a request. An error ends the lane.
     fn receive(&mut self) -> io::Result<Received>;
 
-    /// The core to pin the lane's thread to, if the lane polls.
-    fn core(&self) -> Option<usize> {
-        None
+    /// Whether any lane has yet to read a request. False if that is not known.
+    fn has_request(&self) -> bool {
+        false
+    }
+
+    /// Whether the lane may poll.
+    fn is_poller(&self) -> bool {
+        false
     }
 }
 
@@ -79,15 +84,15 @@ pub trait Port: Send + Sync {
 pub struct Ticket {
     port: Arc<dyn Port>,
     slot: u64,
-    /// The request's id; `None` if no reply is due.
-    unique: Option<u64>,
+    unique: u64,
+    is_due: AtomicBool,
 }
 
 impl Ticket {
     /// Creates a ticket for a request that arrived in `slot` of `port`. `unique` is its id, or `None` if it takes no
     /// reply.
     pub fn new(port: Arc<dyn Port>, slot: u64, unique: Option<u64>) -> Self {
-        Self { port, slot, unique }
+        Self { port, slot, unique: unique.unwrap_or(0), is_due: AtomicBool::new(unique.is_some()) }
     }
 
     /// Where in its port the request arrived.
@@ -95,23 +100,38 @@ impl Ticket {
         self.slot
     }
 
+    /// Whether a reply has yet to be sent.
+    pub(crate) fn is_due(&self) -> bool {
+        self.is_due.load(SeqCst)
+    }
+
+    /// Moves the duty to reply to a new ticket. Of several threads, one gets it.
+    pub(crate) fn take(&self) -> Option<Self> {
+        (self.is_due() && self.is_due.swap(false, SeqCst))
+            .then(|| Self::new(self.port.clone(), self.slot, Some(self.unique)))
+    }
+
     /// Sends the reply.
     pub fn answer(mut self, answer: Result<Reply, Errno>) -> io::Result<()> {
-        match self.unique.take() {
-            Some(unique) => self.port.send(self.slot, &encode(unique, answer)),
-            None => Ok(()),
+        if std::mem::take(self.is_due.get_mut()) {
+            self.port.send(self.slot, &encode(self.unique, answer))
+        } else {
+            Ok(())
         }
     }
 
     /// Discards the ticket of a request that takes no reply.
     pub fn discard(mut self) {
-        self.unique = None;
+        *self.is_due.get_mut() = false;
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let Some(unique) = self.unique.take() else { return };
+        if !*self.is_due.get_mut() {
+            return;
+        }
+        let unique = self.unique;
         tracing::error!(unique, "a request was dropped without a reply");
         if let Err(error) = self.port.send(self.slot, &encode(unique, Err(Errno::EIO))) {
             tracing::debug!(unique, %error, "cannot send an error reply for a dropped request");

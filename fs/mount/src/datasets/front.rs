@@ -267,6 +267,10 @@ impl forebay_fuse::Filesystem for Front {
         self.fs.cluster().answers()
     }
 
+    fn plug(&self) -> Option<&forebay_direct::Plug> {
+        Some(self.fs.plug())
+    }
+
     async fn admit(&self, at: &Context, operation: &abi::Operation) -> Result<(), Errno> {
         self.gate.admit(self, at, operation).await?;
         crate::io_limit::LIMITS.admit(at).await;

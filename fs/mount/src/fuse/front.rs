@@ -228,6 +228,10 @@ impl forebay_fuse::Filesystem for Front {
         self.ops.fs.cluster().answers()
     }
 
+    fn plug(&self) -> Option<&forebay_direct::Plug> {
+        Some(self.ops.fs.plug())
+    }
+
     async fn failed(&self, at: &Context, errno: Errno) {
         self.traffic.jobs.note_failed_request(at, errno).await;
     }

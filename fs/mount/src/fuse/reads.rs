@@ -18,14 +18,14 @@ impl Ops {
     pub(super) async fn read(&self, at: &Context, ino: InodeId, read: ReadRequest) -> Outcome<Vec<Bytes>> {
         let ReadRequest { handle, offset, size, lock_owner, flags, .. } = read;
         let (range, bytes) = (ByteRange::new(offset, size.into()), offset..offset + u64::from(size));
-        let file = self.fs.begin_read(ino, super::counts_as_access(flags.cast_signed()));
+        let file = self.fs.begin_read(ino, handle.0, range, super::counts_as_access(flags.cast_signed()));
         let pages = lock_owner.is_none().then(|| self.kernel.pages.uses(ino, &bytes, Phase::Waiting));
         self.open_files.read(ino, bytes.clone(), pages.is_some().then(|| at.caller().pid));
         let mut old_size = if pages.is_some() { self.size_if_behind(&file, ino, range).await } else { None };
         self.writes.until_done(ino, bytes).await;
         self.fs.until_merged(ino).await;
-        let _prefetched = file.announce(handle.0, range).await;
-        let Some(pages) = pages else { return file.pieces(range).await };
+        let _prefetched = file.read_ahead().await;
+        let Some(pages) = pages else { return file.pieces().await };
         let pieces = match self.read_leased((&pages, &file), ino, range, &mut old_size).await? {
             Some(pieces) => pieces,
             None => Box::pin(self.read_unleased(&pages, ino, range)).await?,
@@ -71,7 +71,7 @@ impl Ops {
                 attr = begin();
             }
             let Some(attr) = attr else { continue };
-            self.open_files.direct_io(ino, |direct| direct.paged(range.end()));
+            self.open_files.paged(ino, range.end());
             // The kernel zero-fills a short reply up to the size it has.
             if attr.size < range.end() && !self.kernel.shorten(&attr).await {
                 // The request that changes the size may be waiting for other nodes, and they for this lease.
@@ -82,7 +82,7 @@ impl Ops {
             if !attr.sealed {
                 self.lengthen(pages, ino, attr.size.min(range.end())).await?;
             }
-            let pieces = file.pieces(range).await?;
+            let pieces = file.pieces().await?;
             if end_of(range, &pieces) < attr.size.min(range.end()) {
                 // The file was truncated. The shard's reply can show that before the revocation reaches this client.
                 pages.end_reading(Phase::Waiting);

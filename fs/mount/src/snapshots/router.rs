@@ -89,6 +89,10 @@ impl Filesystem for Router {
         self.live.progress()
     }
 
+    fn plug(&self) -> Option<&forebay_direct::Plug> {
+        self.live.plug()
+    }
+
     async fn admit(&self, at: &Context, operation: &Operation) -> Result<(), Errno> {
         self.gate.admit(self, at, operation).await?;
         crate::io_limit::LIMITS.admit(at).await;

@@ -16,6 +16,8 @@ const LENGTH_BYTES: usize = 4;
 const PREFIX_BYTES: usize = LENGTH_BYTES + TAG_BYTES;
 /// The most that is read beyond what is needed. It is small, because the start of a large record has to be copied.
 const AHEAD_BYTES: usize = 16 << 10;
+/// This much is sealed on the stack. A full batch of gets fits.
+const SMALL_BYTES: usize = 2048;
 
 /// The sending side.
 pub(crate) struct Sealer {
@@ -45,11 +47,24 @@ impl Sealer {
                 break;
             }
         }
+        if (1..=SMALL_BYTES).contains(&accepted) {
+            let record = &mut [0; PREFIX_BYTES + SMALL_BYTES][..PREFIX_BYTES + accepted];
+            self.seal(&parts, record);
+            // After an error, the next call gets it again.
+            let rest = &record[socket.write(record).unwrap_or(0)..];
+            self.unsent = (!rest.is_empty()).then(|| {
+                let mut kept = BufferPool::global().take(rest.len());
+                kept.extend_from_slice(rest);
+                (kept, 0)
+            });
+            return Ok(accepted);
+        }
         // The pool reuses buffers by their length.
         let capacity = (accepted + parts.len() * PREFIX_BYTES).next_multiple_of(4 * BLOCK_BYTES);
         let mut records = BufferPool::global().take(capacity);
         for run in parts.chunk_by(|one, next| one.len().max(next.len()) < BLOCK_BYTES) {
-            self.seal(run, &mut records);
+            let len = self.seal(run, records.unfilled());
+            records.advance(len);
         }
         self.unsent = Some((records, 0));
         // What is not sent stays here, and the next call gets the error again.
@@ -57,10 +72,10 @@ impl Sealer {
         Ok(accepted)
     }
 
-    /// Appends one record that holds `parts`.
-    fn seal(&mut self, parts: &[&[u8]], records: &mut PoolBuffer) {
+    /// Puts one record that holds `parts` at the start of `to`, and returns its length.
+    fn seal(&mut self, parts: &[&[u8]], to: &mut [u8]) -> usize {
         let len: usize = parts.iter().map(|part| part.len()).sum();
-        let (prefix, data) = records.unfilled()[..PREFIX_BYTES + len].split_at_mut(PREFIX_BYTES);
+        let (prefix, data) = to[..PREFIX_BYTES + len].split_at_mut(PREFIX_BYTES);
         let tag = if let [one] = parts {
             self.cipher.seal(one, data)
         } else {
@@ -70,7 +85,7 @@ impl Sealer {
         };
         prefix[..LENGTH_BYTES].copy_from_slice(&(len as u32).to_le_bytes());
         prefix[LENGTH_BYTES..].copy_from_slice(&tag);
-        records.advance(PREFIX_BYTES + len);
+        PREFIX_BYTES + len
     }
 
     pub fn flush(&mut self, socket: &mut impl Write) -> io::Result<()> {

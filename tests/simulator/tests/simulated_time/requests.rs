@@ -517,7 +517,7 @@ fn the_check_of_workspace_shares_costs_a_user_nothing_in_their_own_tree() {
 }
 
 #[test]
-fn independent_small_readers_share_requests_to_six_hosts_and_pass_a_dead_one() {
+fn small_reads_at_depth_32_share_requests_to_six_hosts_and_pass_a_dead_one() {
     crate::simulate(async || {
         const BLOCKS: usize = 4096;
         let (mut world, content) = (Testbed::start(Plan::SIX).await, pattern(BLOCKS * 4096, 1));
@@ -526,12 +526,15 @@ fn independent_small_readers_share_requests_to_six_hosts_and_pass_a_dead_one() {
         writer.unmount().await.unwrap();
         fs.open(&ROOT, ino, true, false).await.unwrap();
         let read_all = async |rounds: usize| {
-            let reader = async |first: usize| {
-                for at in (0..rounds).map(|round| (first * 128 + round).pow(2) * 77 % (BLOCKS - 3) * 4096) {
-                    assert!(fs.read(ino, at as u64, 4096).await.unwrap() == content[at..at + 4096]);
-                }
+            let read = async |number: usize| {
+                let at = number.pow(2) * 77 % (BLOCKS - 3) * 4096;
+                assert!(fs.read(ino, at as u64, 4096).await.unwrap() == content[at..at + 4096]);
             };
-            join_all((0..32).map(reader)).await;
+            for round in 0..rounds {
+                // Unlike `join_all` of more than 30, each of these polls all its reads at once.
+                let half = |from: usize| join_all((from..from + 16).map(|reader| read(reader * 128 + round)));
+                tokio::join!(half(0), half(16));
+            }
         };
         // Reads are queued once their drives have a hedge delay.
         read_all(8).await;

@@ -25,7 +25,6 @@ use forebay_fuse::abi::{Caller, IoctlRequest};
 use forebay_fuse::{Context, Errno};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::runtime::Handle as Runtime;
-use tokio::sync::Semaphore;
 
 use crate::fuse::kernel::lock;
 use crate::fuse::{Ops, convert};
@@ -51,7 +50,7 @@ pub struct Channels {
     fill_policy: Mutex<FillPolicy>,
     frozen: OnceLock<Arc<dyn FrozenFiles>>,
     table: Mutex<Table>,
-    shared_read_budget: Arc<Semaphore>,
+    shared_read_budget: Arc<pieces::Memory>,
     last_refusal: Mutex<Option<Refusal>>,
     is_closed: AtomicBool,
     gate: pause::Gate,
@@ -92,9 +91,9 @@ impl Channels {
             fill_policy: Mutex::new(FillPolicy::new(crate::daemon::node_memory_bytes())),
             frozen: OnceLock::new(),
             table: Mutex::default(),
-            shared_read_budget: Arc::new(Semaphore::new(
+            shared_read_budget: pieces::Memory::new(
                 options.within_memory(pieces::SHARED_BYTES.into(), |limits| limits.read_ahead_bytes) as usize,
-            )),
+            ),
             last_refusal: Mutex::default(),
             is_closed: AtomicBool::new(false),
             gate: pause::Gate::default(),

@@ -15,6 +15,7 @@
 //! can ask the library to send one page that way.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
 use forebay_cache::ByInode;
@@ -142,6 +143,8 @@ struct Part {
 /// A table of the files that are open, and of new files that were closed lately.
 pub(in crate::fuse) struct OpenFiles {
     parts: ByInode<Mutex<Part>>,
+    /// How many handles of each part write with direct I/O. It changes under the part's lock.
+    direct_writers: ByInode<AtomicUsize>,
     pub direct_support: OnceLock<Support>,
     page_bytes: u64,
 }
@@ -157,7 +160,12 @@ pub(in crate::fuse) struct Resizing<'a> {
 
 impl OpenFiles {
     pub fn new(page_bytes: u64) -> Self {
-        Self { parts: ByInode::default(), direct_support: OnceLock::new(), page_bytes }
+        Self {
+            parts: ByInode::default(),
+            direct_writers: ByInode::default(),
+            direct_support: OnceLock::new(),
+            page_bytes,
+        }
     }
 
     fn part(&self, ino: InodeId) -> MutexGuard<'_, Part> {
@@ -174,7 +182,9 @@ impl OpenFiles {
         let drops_pages = may_bypass && file.has_old_pages && file.mark == 0;
         let has_readers = || file.handles.values().any(|open| open.access != O_WRONLY);
         let support = self.direct_support.get().copied().unwrap_or_default();
+        let before = file.direct_io.writers.len();
         let is_direct = !by_copy && file.direct_io.open(support, handle, flags, has_readers);
+        self.direct_writers.of(ino).fetch_add(file.direct_io.writers.len() - before, SeqCst);
         let writes_directly = is_direct && writes(handle);
         // A resent OPEN finds its handle.
         let open = file.handles.entry(handle.0).or_insert_with(|| {
@@ -189,6 +199,13 @@ impl OpenFiles {
     /// Runs `work` on a file's direct I/O. Returns the default if the file is not open.
     pub fn direct_io<T: Default>(&self, ino: InodeId, work: impl FnOnce(&mut DirectIo) -> T) -> T {
         self.part(ino).files.get_mut(&ino).map_or_default(|file| work(&mut file.direct_io))
+    }
+
+    /// See [`DirectIo::paged`].
+    pub fn paged(&self, ino: InodeId, end: u64) {
+        if self.direct_writers.of(ino).load(SeqCst) > 0 {
+            self.direct_io(ino, |direct| direct.paged(end));
+        }
     }
 
     /// The thread that opened each handle of a file, where that is known.
@@ -213,7 +230,9 @@ impl OpenFiles {
         let mut part = self.part(ino);
         let file = part.files.get_mut(&ino)?;
         let released = file.handles.remove(&handle.0)?;
+        let before = file.direct_io.writers.len();
         file.direct_io.release(handle);
+        self.direct_writers.of(ino).fetch_sub(before - file.direct_io.writers.len(), SeqCst);
         file.writers -= usize::from(released.access != O_RDONLY);
         file.has_old_pages &= !released.drops_pages;
         if file.handles.is_empty() && file.uncached_from() == INFINITE {
@@ -257,7 +276,9 @@ impl OpenFiles {
             file.handles.insert(number, OpenHandle { access, note, ..OpenHandle::default() });
             file.writers += usize::from(access != O_RDONLY);
         }
-        self.part(saved.ino).files.insert(saved.ino, file);
+        let mut part = self.part(saved.ino);
+        self.direct_writers.of(saved.ino).fetch_add(file.direct_io.writers.len(), SeqCst);
+        part.files.insert(saved.ino, file);
     }
 
     /// Records a READ, and the thread for which it fills pages, if it does. Wait for the writes in flight afterwards.

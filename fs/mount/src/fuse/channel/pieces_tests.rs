@@ -30,7 +30,7 @@ impl HeldFile {
     async fn read(&self, budget: &ReadBudget, size: u64) -> Result<u32, &'static str> {
         let (operation, len) = (Operation::Read, 64 * MIB);
         let request = Request { operation, flags: 0, inode: 7, handle: 1, offset: 0, len, buffer: BUFFER };
-        let _first = budget.take(PIECE_BYTES).await.unwrap();
+        let _first = budget.take(PIECE_BYTES).await;
         let deliver = |buffer: u32, bytes: &[u8]| self.delivered.borrow_mut().push((buffer, bytes[0]));
         read(request, size, budget, |_| self.fetch(), deliver).await
     }
@@ -49,8 +49,8 @@ impl HeldFile {
     }
 }
 
-fn shared(mib: usize) -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(mib << 20))
+fn shared(mib: usize) -> Arc<Memory> {
+    Memory::new(mib << 20)
 }
 
 #[test]
@@ -94,7 +94,17 @@ fn channels_share_a_bound_and_each_keeps_one_piece() {
     file.answer(0, MIB);
     assert_eq!((reads[2].as_mut().now_or_never(), file.in_flight()), (None, 1));
     drop(reads);
-    assert_eq!(memory.available_permits(), 20 << 20);
+    assert_eq!(memory.free.load(SeqCst), 20 << 20);
+}
+
+#[test]
+fn a_waiting_read_gets_its_turn_before_more_pieces_of_a_large_one() {
+    let (file, budget) = (HeldFile::default(), ReadBudget::new(shared(100)));
+    let (mut reading, mut waiting) = (Box::pin(file.read(&budget, u64::MAX)), Box::pin(budget.take(1)));
+    assert!(reading.as_mut().now_or_never().is_none() && waiting.as_mut().now_or_never().is_none());
+    file.answer(0, MIB);
+    assert_eq!((reading.as_mut().now_or_never(), file.in_flight()), (None, 15));
+    assert!(waiting.now_or_never().is_some());
 }
 
 #[test]
@@ -110,6 +120,6 @@ fn a_read_that_has_failed_or_timed_out_delivers_nothing_more() {
         // This drops the read, as its timeout does.
         assert_eq!(reading.now_or_never(), fails.then_some(Err("lost")));
         assert_eq!((file.in_flight(), file.delivered.take().len()), (0, 0));
-        assert_eq!(budget.limit.available_permits(), CHANNEL_BYTES as usize);
+        assert_eq!(budget.limit.free.load(SeqCst), CHANNEL_BYTES as usize);
     }
 }

@@ -5,7 +5,8 @@
 //! It runs writes to their end, one after the other, so that a file grows without holes and a full write buffer holds
 //! the application back.
 
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
@@ -159,14 +160,16 @@ impl Server {
     fn read(&mut self, tag: u64, request: Request) {
         let channel = self.channel.clone();
         let cost = request.len.clamp(SMALL_READ_BYTES, PIECE_BYTES);
-        let permit = channel.read_budget.try_take(cost).or_else(|| {
+        let permit = channel.read_budget.try_take(cost).unwrap_or_else(|| {
             self.start_burst();
             channel.endpoint.notify();
             channel.channels.runtime.block_on(channel.read_budget.take(cost))
         });
         let mut work = Box::pin(async move { channel.read(request).await });
+        let begin = || work.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        // If it waits, its burst follows.
         if self.burst.is_empty()
-            && let Poll::Ready(outcome) = work.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+            && let Poll::Ready(outcome) = self.channel.channels.ops.fs.plug().around(begin, Poll::is_pending)
         {
             // A read that does not wait is too short to be worth timing.
             self.channel.account(Work::Read, outcome, Duration::ZERO);
@@ -191,7 +194,14 @@ fn is_small_read(request: &Request) -> bool {
 impl Channel {
     /// Runs a burst. Each read completes as soon as it ends.
     async fn finish(self: Arc<Self>, mut reads: FuturesUnordered<PendingRead>) {
-        self.until_deadline(reads.by_ref().count()).await;
+        {
+            let (mut all, mut plug) = (pin!(reads.by_ref().count()), Some(self.channels.ops.fs.plug()));
+            let all = poll_fn(|task| match plug.take() {
+                Some(plug) => plug.around(|| all.as_mut().poll(task), |_| false),
+                None => all.as_mut().poll(task),
+            });
+            self.until_deadline(all).await;
+        }
         for late in &mut reads {
             // The work cannot tell of its own timeout.
             late.completion.outcome = self.noted(Opcode::Read, Outcome::Failed(ETIMEDOUT)).await;
@@ -221,7 +231,7 @@ struct PendingRead {
     work: BoxFuture<'static, Outcome>,
     completion: Completion,
     began: Instant,
-    _permit: Option<Permit>,
+    _permit: Permit,
 }
 
 impl Future for PendingRead {

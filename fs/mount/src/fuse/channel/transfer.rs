@@ -176,17 +176,21 @@ impl Channel {
         let (ops, (ino, handle)) = (&self.channels.ops, open_id(&piece));
         ops.open_files.check_read(self.id, (ino, handle), piece.offset)?;
         ops.check_lock(ino, handle)?;
-        let file = ops.fs.begin_read(ino, piece.flags & NO_ACCESS_TIME == 0);
+        let is_access = piece.flags & NO_ACCESS_TIME == 0;
         let range = ByteRange::new(piece.offset, piece.len.into());
         ops.writes.until_done(ino, range.offset..range.end()).await;
         ops.fs.until_merged(ino).await;
         if let Some(to) = to
             && let Some(bytes) = ops.fs.read_in_place(ino, piece.offset, piece.len, to).await?
         {
+            if is_access {
+                ops.fs.accessed(ino);
+            }
             return Ok(Fetched::InPlace(bytes));
         }
-        let _prefetched = file.announce(handle.0, range).await;
-        Ok(Fetched::Private(file.pieces(range).await?))
+        let file = ops.fs.begin_read(ino, handle.0, range, is_access);
+        let _prefetched = file.read_ahead().await;
+        Ok(Fetched::Private(file.pieces().await?))
     }
 
     async fn read_frozen(&self, piece: Request) -> Result<Vec<Bytes>, Refusal> {

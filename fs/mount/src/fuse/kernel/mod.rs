@@ -177,16 +177,12 @@ impl Kernel {
     }
 
     fn attr_ttl(&self, attr: &Attr) -> Duration {
-        let life = self.fs.attr_ttl(attr);
+        let (life, has_unreported) = self.fs.attr_ttl_and_changes(attr);
         if self.pages.is_invalidating(attr) {
             return Duration::ZERO;
         }
         // No invalidation is sent when the client's own flush changes the attributes. An empty file has none to flush.
-        if life > UNREPORTED_ATTR_TIMEOUT && attr.size > 0 && self.fs.has_unreported_changes(attr.ino) {
-            UNREPORTED_ATTR_TIMEOUT
-        } else {
-            life
-        }
+        if has_unreported { life.min(UNREPORTED_ATTR_TIMEOUT) } else { life }
     }
 
     /// Returns the timeout for a dentry that is about to be sent to the kernel.
@@ -382,7 +378,9 @@ impl Kernel {
         self.sizes.record_sent(&attr);
         let settled = Box::pin(async {
             self.pages.until_invalidated(ino).await;
-            let is_sure = !is_early && (attr.sealed || self.sizes.is_sure(&attr) || self.fs.is_delegated_file(ino));
+            // Another node may have extended a file before this one acquired it.
+            let is_own = || self.fs.is_delegated_file(ino) && !self.sizes.may_be_behind(&attr);
+            let is_sure = !is_early && (attr.sealed || self.sizes.is_sure(&attr) || is_own());
             if let (false, Some(notifier)) = (is_sure, self.notifier.get()) {
                 log_notify_error(size.tell(|notice| announce(notifier.clone(), ino, notice)).await);
             }
