@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 # shellcheck disable=SC2034 # tests/run reads it
-LONG_GROUPS=(upgrade races faults programs stores slurm slurm-24.11 slurm-26.05 gateways guests install optimised seeds simulator model model-encrypted rustdoc)
+LONG_GROUPS=(upgrade races faults programs stores slurm slurm-24.11 slurm-26.05 gateways guests install optimised seeds simulator model model-encrypted churn rustdoc)
 
 LONG='test(/(^|::)long_/)'
 GUESTS='test(/rdma::|in_a_guest/)'
@@ -18,6 +18,7 @@ declare -A LONG_TESTS=(
     [install]='binary(release) & test(packages::)'
     [seeds]='package(forebay-channel)'
     [simulator]='package(forebay-simulator)'
+    [churn]='test(/^churn::/)'
     [model]='test(/^model::long_every_byte/)'
     [model-encrypted]='test(/^model::long_every_encrypted_byte/)'
 )
@@ -77,7 +78,7 @@ prepare_group() {
             with_micromamba states::long_vault ;;
         stores) with_micromamba vault::long_ ;;
         slurm | slurm-*)
-            also_install slurmdbd mariadb-server-core
+            also_install slurmdbd mariadb-server-core default-jre-headless
             tests/workflow-engines
             with_micromamba engines::long_apptainer install_apptainer
             with_micromamba training::long_ tests/training-programs

@@ -1,11 +1,17 @@
 //! Applies a job's options to a task that is about to start: its own mounts, `TMPDIR`, the working directory,
 //! and the stager's warnings.
 
+use std::fs::{self, OpenOptions};
 use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
 use forebay_directive::mark::{
-    CHDIR_VARIABLE, CHECKPOINT_MOUNT_VARIABLES, READ_ONLY_VARIABLE, TMPDIR_NAME, TMPDIR_VARIABLE, WARNINGS_VARIABLE,
+    CHDIR_VARIABLE, CHECKPOINT_MOUNT_VARIABLES, LINK_MOUNTS_VARIABLE, READ_ONLY_VARIABLE, TMPDIR_NAME, TMPDIR_VARIABLE,
+    WARNINGS_VARIABLE,
 };
+use nix::errno::Errno;
+use nix::libc::{O_DIRECTORY, O_PATH};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::statvfs::{FsFlags, statvfs};
@@ -20,13 +26,14 @@ const STARTED_JOB: &str = "SLURM_FOREBAY_STARTED";
 /// The path of the job's scratch.
 pub const WORK: &str = "FOREBAY_WORK";
 
-/// Gives the task a mount namespace with its read-only workspaces, and with its checkpoint at a path that does not
-/// depend on the job. A symlink would not do, because trainers resolve it. Needs root.
+/// Gives the task a mount namespace with its read-only workspaces, its versions of links, and its checkpoint at a path
+/// that does not depend on the job. A symlink would not do, because trainers resolve it. Needs root.
 ///
 /// `env` looks up the variables that the node's client gave the job. The task's own are the user's to choose.
 pub fn mount_for_task<'a>(env: impl Fn(&str) -> Option<&'a String>) -> Result<(), String> {
     let (variables, [scratch, at]) = (env(READ_ONLY_VARIABLE), CHECKPOINT_MOUNT_VARIABLES.map(&env));
-    if variables.or(scratch).is_none() {
+    let links = Vec::from_iter(env(LINK_MOUNTS_VARIABLE).into_iter().flat_map(|it| it.lines()));
+    if variables.or(scratch).is_none() && links.is_empty() {
         return Ok(());
     }
     let none = None::<&str>;
@@ -42,14 +49,27 @@ pub fn mount_for_task<'a>(env: impl Fn(&str) -> Option<&'a String>) -> Result<()
     unshare(CloneFlags::CLONE_NEWNS)
         .and_then(|()| mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none))
         .and_then(|()| variables.iter().flat_map(|it| it.split(' ')).filter_map(&env).try_for_each(|it| protect(it)))
+        .and_then(|()| links.as_chunks::<3>().0.iter().try_for_each(mount_version))
         .and_then(|()| match scratch.zip(at) {
             Some((scratch, at)) => mount(Some(scratch.as_str()), at.as_str(), none, MsFlags::MS_BIND, none),
             None => Ok(()),
         })
         .map_err(|errno| {
-            let what = "a read-only workspace or the checkpoint's directory";
+            let what = "a read-only workspace, a link's version or the checkpoint's directory";
             format!("forebay: E-JOB-ENV: {what} cannot be mounted: {errno}. Tell your site.")
         })
+}
+
+/// Mounts a version of a link on the link's directory. Users control the path to that, so it may lead anywhere by now.
+fn mount_version([version, path, inode]: &[&str; 3]) -> nix::Result<()> {
+    let open = || {
+        let dir = OpenOptions::new().read(true).custom_flags(O_PATH | O_DIRECTORY).open(path)?;
+        let found = dir.metadata()?;
+        io::Result::Ok((found.dev() == fs::metadata(version)?.dev() && inode.parse() == Ok(found.ino())).then_some(dir))
+    };
+    let dir = open().map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(0)))?.ok_or(Errno::ESTALE)?;
+    let at = format!("/proc/self/fd/{}", dir.as_raw_fd());
+    mount(Some(*version), at.as_str(), None::<&str>, MsFlags::MS_BIND, None::<&str>)
 }
 
 /// Runs as the job's user.

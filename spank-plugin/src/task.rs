@@ -38,6 +38,7 @@ pub fn prepare(host: &mut dyn Host, args: &PluginArgs, chosen: &UserOptions) -> 
     };
     let outcome = outcome.and_then(|mut env| {
         crate::start::mount_for_task(|name| env.get(name))?;
+        env.remove(forebay_directive::mark::LINK_MOUNTS_VARIABLE);
         env.retain(|name, _| !forebay_directive::mark::CHECKPOINT_MOUNT_VARIABLES.contains(&name.as_str()));
         set(host, env, chosen)
     });

@@ -11,7 +11,7 @@ use forebay_control::stager::Problem;
 use forebay_directive::Conflict;
 use forebay_site_config::{AccessRule, TierAccess, as_directory};
 use forebay_wire::access::site_tier;
-use forebay_wire::tier::LinkScope;
+use forebay_wire::tier::{LinkScope, TierUser};
 use nix::unistd::{Group, User};
 
 use crate::core::user_problem;
@@ -80,6 +80,12 @@ async fn look_up(uid: u32, gid: u32) -> Result<Names, Problem> {
 }
 
 fn names(uid: u32, gid: u32) -> nix::Result<Names> {
+    if uid == TierUser::ANYONE {
+        return Ok(Names {
+            user: uid.to_string(),
+            groups: Vec::from_iter(Group::from_gid(gid.into())?.map(|it| it.name)),
+        });
+    }
     let Some(user) = User::from_uid(uid.into())? else { return Ok(Names { user: uid.to_string(), groups: vec![] }) };
     let name = std::ffi::CString::new(user.name.clone()).map_err(|_| nix::Error::EINVAL)?;
     let mut ids = nix::unistd::getgrouplist(&name, user.gid)?;

@@ -47,8 +47,12 @@ impl Change {
 
     /// Describes a request about a dataset; `None` if it only reads.
     pub(crate) fn of_dataset(request: &DatasetRequest) -> Option<Self> {
+        let link = |first: &str, path| Some(Self(EventCategory::Dataset, format!("link {first} {}", shown(path))));
         let (verb, name) = match request {
             DatasetRequest::List { .. } => return None,
+            DatasetRequest::Link { uri, path, .. } => return link(&shown(uri), path),
+            DatasetRequest::Refresh { path } => return link("--now", path),
+            DatasetRequest::Unlink { path } => return link("--remove", path),
             DatasetRequest::Prefetch { uri, .. } => ("prefetch", uri),
             DatasetRequest::Pin { target } => ("pin", target),
             DatasetRequest::Unpin { target } => ("unpin", target),

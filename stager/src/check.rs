@@ -1,7 +1,7 @@
 //! `forebay job check`: validates a script's directives without submitting it.
 
 use forebay_control::stager::{CheckReport, InputStatus, OutputStatus, Problem};
-use forebay_directive::{Conflict, Directives, Input, Output, Ready, Substitutions, Uri};
+use forebay_directive::{Conflict, Directives, Input, Output, Ready, Substitutions, Uri, Version};
 use forebay_wire::tier::{LeftOut, LeftOutReason, TierUser};
 
 use crate::access::Use;
@@ -115,8 +115,21 @@ impl Checker<'_> {
         let (name, uri) = (input.name.clone(), input.source.to_string());
         let (mut found, mut snapshot) = (Survey::default(), None);
         if is_fixed(&input.source) && input.source.is_snapshot() {
-            match self.probe_snapshot(&input.source, submitter).await {
+            match self.probe_in_place(&input.source, submitter).await {
                 Ok(probed) => (found.files, found.bytes, snapshot) = (probed.files, probed.bytes, probed.snapshot),
+                Err(problem) => report.problems.push(self.placed(&uri, problem)),
+            }
+        } else if matches!(input.version, Version::Id(_)) {
+            let text = format!("version= was not checked, so the size of {uri} is unknown");
+            report.warnings.push(self.placed(&uri, user_problem("W-IN-UNCHECKED", text, "watch the first job")));
+        } else if is_fixed(&input.source) && input.source.is_path() {
+            let count = async {
+                let probed = self.probe_in_place(&input.source, submitter).await?;
+                let Some(place) = probed.place() else { return Ok((0, 0)) };
+                self.performer.count(place, &submitter.user).await.map(|count| (count.files, count.bytes))
+            };
+            match count.await {
+                Ok(size) => (found.files, found.bytes) = size,
                 Err(problem) => report.problems.push(self.placed(&uri, problem)),
             }
         } else if is_fixed(&input.source) && crate::core::split_newest(&uri).is_some() {
@@ -156,11 +169,12 @@ impl Checker<'_> {
             ready_bytes,
             left_out,
             snapshot,
+            version: None,
             problem,
         });
     }
 
-    async fn probe_snapshot(&self, uri: &Uri, submitter: &Submitter) -> Result<Probed, Problem> {
+    async fn probe_in_place(&self, uri: &Uri, submitter: &Submitter) -> Result<Probed, Problem> {
         self.performer.probe(&submitter.resolve(uri)?, submitter.user.clone(), Default::default(), false).await
     }
 
@@ -194,6 +208,10 @@ impl Checker<'_> {
             if is_certain { &mut report.problems } else { &mut report.warnings }.push(self.placed(&uri, problem));
         }
         let path = output.path.to_string();
+        if path.starts_with('/') {
+            let outside = self.performer.inside(&path, StagingDirection::Out).err();
+            report.problems.extend(outside.map(|problem| self.placed(&path, problem)));
+        }
         if path.contains(['*', '?']) {
             let text = format!("{path} names one file or directory, because wildcards are not expanded");
             let warning = user_problem("W-OUT-WILDCARD", text, "name the directory, and add include=");

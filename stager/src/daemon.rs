@@ -136,6 +136,7 @@ impl Daemon {
         let records = journal.load()?;
         tracing::info!(records = records.len(), "journal read");
         let (access, high_percent) = (settings.policy.access.clone(), settings.policy.high_percent);
+        let mount = settings.policy.mount.clone();
         let core =
             Core::recover(settings.policy, records, clock.now()).with_datasets(journal.load_datasets()?, clock.now());
         let (events, queue) = mpsc::channel(QUEUE);
@@ -143,7 +144,9 @@ impl Daemon {
         let slurm_outage = Arc::<Outage>::default();
         let (asking, requests) = mpsc::channel(QUEUE);
         let handle = Handle { requests: asking, changed: seen, slurm_outage: slurm_outage.clone() };
-        let performer = Arc::new(Performer::new(slurm.clone(), fs).with_access(access).with_holds(core.records()));
+        let performer = Arc::new(
+            Performer::new(slurm.clone(), fs).with_access(access).with_mount(&mount).with_holds(core.records()),
+        );
         let (poll, stops) = (settings.poll, HashMap::new());
         let mut watched = HashSet::new();
         for job in core.records().map(|record| record.key.job) {

@@ -115,6 +115,9 @@ impl crate::fs::DatasetFs for RecordingFs {
     async fn publish_reserved(&self, _: u64) -> Result<(), FsError> {
         Ok(())
     }
+    async fn remove_stable_paths(&self, _: Uuid) -> Result<(), FsError> {
+        Ok(())
+    }
     async fn tier_ids(&self) -> Result<Vec<TierId>, FsError> {
         Ok(Vec::new())
     }
@@ -127,6 +130,10 @@ impl crate::fs::DatasetFs for RecordingFs {
 impl StagingFs for RecordingFs {
     fn trees(&self) -> &dyn crate::fs::TreeFs {
         unreachable!("these jobs have no checkpoints or workspaces")
+    }
+
+    fn in_place(&self) -> &dyn crate::fs::PathFs {
+        unreachable!("these jobs name no paths")
     }
 
     fn fs_id(&self) -> FsId {

@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use forebay_control::node::{FaultClass, PathReport};
 use forebay_control::stager::Problem;
-use forebay_types::{Errno, FsId, InodeId, Owner, TaskId, TierId, Uuid};
+use forebay_types::{Attr, Errno, FsId, InodeId, Owner, TaskId, TierId, Uuid};
 use forebay_wire::tier::Donor;
 use forebay_wire::tier::{Generation, LeftOut, LinkScope, Progress, TaskSpec, TierError, TierUser};
+use forebay_wire::view_path::Target;
 
-use crate::core::datasets::Space;
+use crate::core::datasets::{Link, Show, Space};
 use crate::core::{CloneSource, NodeMark, OutputFiles, Probed, Restore, ViewSpec};
 use crate::saves::{Unfinished, Verdict};
 use crate::workspaces::Workspace;
@@ -139,6 +140,8 @@ pub trait DatasetFs: Send + Sync {
     async fn dataset_ids(&self) -> Result<Vec<Uuid>, FsError>;
     /// Returns the inodes of [`DATASETS`] and of a dataset, and a job that holds it; `None` if it does not exist.
     async fn find_dataset(&self, dataset: Uuid) -> Result<Option<(InodeId, InodeId, Option<String>)>, FsError>;
+    /// Removes the paths that a dataset has in [`forebay_control::view::VERSIONS`].
+    async fn remove_stable_paths(&self, dataset: Uuid) -> Result<(), FsError>;
     /// Returns the limit and the free bytes of those `owners` that have a quota of bytes.
     async fn quota_space(&self, owners: &[Owner]) -> Result<BTreeMap<Owner, Space>, FsError>;
     /// Tells the clients to leave this many bytes free for the scratch directories that have a capacity.
@@ -211,11 +214,40 @@ pub trait TreeFs: Send + Sync {
     async fn await_closed_files(&self, view: &str, files: &OutputFiles) -> Result<(), FsError>;
 }
 
+/// The filesystem operations on paths that users name, and on links. Paths start at the filesystem's root.
+#[async_trait]
+pub trait PathFs: Send + Sync {
+    /// Whether an upgrade can no longer be rolled back to a stager that would leave their holds behind.
+    async fn is_upgraded(&self) -> Result<bool, FsError>;
+
+    /// Resolves a path as a node with this `mount` would for `user`, who must be able to read it. Returns it without
+    /// symlinks, or else where it leads.
+    async fn follow(&self, mount: &str, path: &str, user: &TierUser)
+    -> Result<Result<(String, Attr), Target>, FsError>;
+
+    /// Counts the files at or below an inode; the done bytes are the hot ones. With a `user`, fails at a directory that is
+    /// closed to them.
+    async fn count(&self, path: &str, top: InodeId, user: Option<&TierUser>) -> Result<Progress, FsError>;
+
+    /// Begins or ends a dataset's hold on an inode.
+    async fn hold(&self, ino: InodeId, dataset: Uuid, held: bool) -> Result<(), FsError>;
+
+    /// Returns a link's directory, which `user` creates at `path` if it is missing. The inner error says why it cannot be
+    /// there.
+    async fn place_link(&self, link: &Link, path: &str, user: &TierUser) -> Result<Result<InodeId, String>, FsError>;
+
+    /// Changes a link's directory. Returns false if that is gone.
+    async fn show(&self, show: &Show) -> Result<bool, FsError>;
+}
+
 /// The filesystem operations that staging needs.
 #[async_trait]
 pub trait StagingFs: DatasetFs {
     /// The operations for checkpoints and workspaces.
     fn trees(&self) -> &dyn TreeFs;
+
+    /// The operations for paths and links.
+    fn in_place(&self) -> &dyn PathFs;
 
     /// The filesystem's id, for task specifications.
     fn fs_id(&self) -> FsId;
@@ -290,7 +322,7 @@ pub enum StagingDirection {
 }
 
 impl StagingDirection {
-    fn code(self, rest: &str) -> String {
+    pub(crate) fn code(self, rest: &str) -> String {
         format!("E-{}-{rest}", if self == Self::In { "IN" } else { "OUT" })
     }
 }

@@ -22,6 +22,8 @@ use crate::core::{Effect, JobKey, RECORD_VERSION, Record, SlurmState, Stage};
 
 const PREFIX: &[u8] = b"job/";
 const DATASET_PREFIX: &[u8] = b"dataset/";
+/// Apart from the datasets, which release 0.4.0 could not read otherwise.
+const LINK_PREFIX: &[u8] = b"link/";
 const IDENTITY_KEY: &[u8] = b"filesystem";
 const POSITION_KEY: &[u8] = b"position";
 const PATH_RULE_PREFIX: &[u8] = b"path-rule/";
@@ -125,7 +127,8 @@ fn dataset_key(target: Target) -> Vec<u8> {
     let name = match target {
         Target::Dataset(id) => id.to_string(),
         Target::Prefetch(id) => format!("prefetch/{id}"),
-        Target::Space | Target::Inventory => String::new(),
+        Target::Link(id) => return [LINK_PREFIX, id.to_string().as_bytes()].concat(),
+        Target::Source(_) | Target::Space | Target::Inventory => String::new(),
     };
     [DATASET_PREFIX, name.as_bytes()].concat()
 }
@@ -140,6 +143,7 @@ fn encode(key: impl std::fmt::Display, record: &impl Serialize) -> Result<Vec<u8
 fn forget_dataset(entry: Entry) -> DatasetEffect {
     let mut prefetch = match entry {
         Entry::Prefetch(prefetch) => prefetch,
+        Entry::Link(link) => return DatasetEffect::Store(Box::new(Entry::Link(link.into_unchecked()))),
         Entry::Dataset(dataset) => return DatasetEffect::Store(Box::new(Entry::Dataset(dataset.into_unchecked()))),
     };
     (prefetch.dataset, prefetch.admitted, prefetch.list_at_ms) = (None, false, Some(0));
@@ -228,9 +232,9 @@ impl Journal {
         self.scan(PREFIX, b"job0")
     }
 
-    /// Reads the records of all datasets and prefetches.
+    /// Reads the records of all datasets, prefetches and links.
     pub fn load_datasets(&self) -> Result<Vec<Entry>, JournalError> {
-        self.scan(DATASET_PREFIX, b"dataset0")
+        Ok([self.scan(DATASET_PREFIX, b"dataset0")?, self.scan(LINK_PREFIX, b"link0")?].concat())
     }
 
     /// Records which filesystem the stager works on. If that has changed, as after a restore, forgets which datasets

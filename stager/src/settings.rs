@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use forebay_site_config::{Backoff, GateKind, Prestage, Retries, Seconds, SiteConfig};
 
-use crate::core::datasets::{Source, canonical_uri};
+use crate::core::datasets::{Source, canonical_source};
 use crate::core::{Millis, Policy};
 
 /// The daemon's settings.
@@ -37,8 +37,9 @@ fn prestage(entry: &Prestage) -> Option<(Source, Millis)> {
         tracing::error!(entry.source, entry.user, "the user of a [[prestage]] entry is unknown; it is not staged");
         return None;
     };
-    let (uri, include, exclude) = (canonical_uri(&entry.source).ok()?, entry.include.clone(), entry.exclude.clone());
-    Some((Source { uid: user.uid.as_raw(), gid: user.gid.as_raw(), uri, include, exclude }, ms(entry.refresh)))
+    let (uri, include, exclude) = (canonical_source(&entry.source).ok()?, entry.include.clone(), entry.exclude.clone());
+    let link = entry.path.as_deref().map(canonical_source).transpose().ok()?;
+    Some((Source { uid: user.uid.as_raw(), gid: user.gid.as_raw(), uri, include, exclude, link }, ms(entry.refresh)))
 }
 
 impl Settings {

@@ -8,18 +8,8 @@ use crate::fs::{FsError, StagingDirection, problem_of};
 
 /// Returns the result of probing `path` in a snapshot.
 pub(crate) fn probed(snapshot: InputSnapshot, path: &str, files: u64, bytes: u64) -> Probed {
-    let (prefix, pin, snapshot) = (path.to_owned(), snapshot.id.to_string(), Some(snapshot));
-    Probed {
-        tier: TierId(0),
-        prefix,
-        file: None,
-        files,
-        bytes,
-        pin,
-        left_out: Vec::new(),
-        snapshot,
-        warnings: Vec::new(),
-    }
+    let found = Probed::new(TierId(0), path.to_owned(), snapshot.id.to_string());
+    Probed { files, bytes, snapshot: Some(snapshot), ..found }
 }
 
 /// Converts an error of probing or holding the snapshot of `uri` to the problem that the job's user sees.

@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 
 /// Directory in which `forebay fs import --sealed` leaves a symlink `<inode>` with the text `<tier id>:<prefix>`.
 pub const IMPORTS: &str = "/.forebay/imports";
+/// Directory with a symlink `<dataset id>/<input's name>` for each input: its path for all jobs that read that version.
+pub const VERSIONS: &str = "/.forebay/inputs";
 /// Directory of the jobs' views, mode 0755 and owned by root. Each `<JOBS>/<job id>` is 0700 and owned by its user.
 pub const JOBS: &str = "/job";
 /// The control directory of a view. Only root can write it; the job's user can read it.

@@ -313,6 +313,14 @@ impl Tier {
         }
     }
 
+    /// Reads a range of what `key` was when it had this `etag`. `None` unless the store has kept that as an object version.
+    pub async fn get_earlier(&self, key: &str, etag: &str, range: ByteRange) -> Result<Option<Bytes>, TierError> {
+        match &self.store {
+            Store::Remote(tier) if !range.is_empty() => tier.get_earlier(key, etag, range).await,
+            _ => Ok(None),
+        }
+    }
+
     /// Like [`Self::get_range`], and also returns the object's metadata.
     pub async fn get(&self, key: &str, etag: &str, range: ByteRange) -> Result<(Bytes, ObjectMeta), TierError> {
         match &self.store {

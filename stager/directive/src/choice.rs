@@ -38,12 +38,27 @@ macro_rules! choice {
     };
 }
 
-choice! {
-    /// Which version of a source a job sees.
-    Version {
-        /// The objects found when the source was listed. Staging fails if one changes before it is recalled.
-        #[default]
-        Pin = "pin",
+/// Which version of a source a job sees.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum Version {
+    /// The source is listed again while the job waits.
+    #[default]
+    Latest,
+    /// The objects found when the source was first listed.
+    Pin,
+    /// The version whose id starts like this.
+    Id(String),
+}
+
+impl Version {
+    /// Reads a keyword, or the start of an id.
+    pub fn from_word(word: &str) -> Option<Self> {
+        let is_id = (6..=32).contains(&word.len()) && word.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+        match word {
+            "latest" => Some(Self::Latest),
+            "pin" => Some(Self::Pin),
+            _ => is_id.then(|| Self::Id(word.to_owned())),
+        }
     }
 }
 

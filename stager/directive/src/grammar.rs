@@ -1,6 +1,6 @@
 //! The table of verbs and keys, shared by the parser and the generator of `job_submit.lua`.
 
-use crate::choice::{Commit, Conflict, Notify, OnError, Ready, Version, When};
+use crate::choice::{Commit, Conflict, Notify, OnError, Ready, When};
 
 /// Magic word at the start of a directive line.
 pub const MAGIC: &str = "#FOREBAY";
@@ -53,9 +53,9 @@ pub struct Argument {
 /// The type of a positional argument.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ArgumentKind {
-    /// `s3://bucket/prefix/` or `file:///path/`.
+    /// `s3://bucket/prefix/` or `file:///path/`; for a source also a snapshot or a path.
     Uri,
-    /// `scratchname:relative/path`.
+    /// `scratchname:relative/path`, or an absolute path.
     ScratchPath,
 }
 
@@ -140,7 +140,7 @@ pub const VERBS: &[Verb] = &[
         arguments: &[SOURCE],
         keys: &[
             key("as", KeyKind::Name),
-            key("version", choice_of_more(Version::WORDS)),
+            key("version", KeyKind::Name),
             key("ready", choice_of_more(Ready::WORDS)),
             key("include", KeyKind::Patterns),
             key("exclude", KeyKind::Patterns),
@@ -165,6 +165,7 @@ pub const VERBS: &[Verb] = &[
             key("include", KeyKind::Patterns),
             key("exclude", KeyKind::Patterns),
             key("every", KeyKind::Duration),
+            key("evict", choice(&["yes", "no"])),
             key("verify", KeyKind::Unsupported),
             key("pack", KeyKind::Unsupported),
             key("after", KeyKind::Unsupported),

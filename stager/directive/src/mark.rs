@@ -35,6 +35,9 @@ pub const WARM_VARIABLE: &str = "FOREBAY_OPT_WARM";
 pub const READ_ONLY_VARIABLE: &str = "FOREBAY_READ_ONLY";
 /// Variables of a job with a checkpoint: a scratch, and the directory that its tasks get it mounted on.
 pub const CHECKPOINT_MOUNT_VARIABLES: [&str; 2] = ["FOREBAY_MOUNT_FROM", "FOREBAY_MOUNT_AT"];
+/// Variable of a job that reads another version of a link than its directory has. For each such link it has three lines:
+/// the version's directory, the link's path, and the inode number of the link's directory.
+pub const LINK_MOUNTS_VARIABLE: &str = "FOREBAY_MOUNT_LINKS";
 /// Variable with the warnings that the job prints when it starts, one on each line.
 pub const WARNINGS_VARIABLE: &str = "FOREBAY_WARNINGS";
 /// The directory of `$FOREBAY_WORK` that holds each node's `TMPDIR`.

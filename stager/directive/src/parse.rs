@@ -123,10 +123,18 @@ impl Reader {
     fn input(&mut self, said: &Checked<'_>) -> Result<(), DirectiveError> {
         let source = Uri::parse_source(&said.arguments[0].value)
             .map_err(|found| found.at(said.line, said.arguments[0].value_column))?;
-        for key in ["include", "exclude", "ready", "mode"] {
-            if let Some(word) = said.word(key).filter(|_| source.is_snapshot()) {
-                let text = format!("'{key}=' does not apply to a snapshot, which is read in place");
-                let found = ValueError::new(Code::Key, text, "remove it; a longer path selects a part of the snapshot");
+        let version = said.read("version", parse_version)?.unwrap_or_default();
+        let (what, keys): (_, &[&str]) = match version {
+            _ if source.is_path() => ("directory", &["include", "exclude", "mode"]),
+            _ if !source.is_snapshot() => ("", &[]),
+            Version::Id(_) => ("snapshot", &["version"]),
+            _ => ("snapshot", &["include", "exclude", "ready", "mode"]),
+        };
+        for key in keys {
+            if let Some(word) = said.word(key) {
+                let text = format!("'{key}=' does not apply to a {what}, which is read in place");
+                let remedy = format!("remove it; a longer path selects a part of the {what}");
+                let found = ValueError::new(Code::Key, text, remedy);
                 return Err(found.at(said.line, word.column));
             }
         }
@@ -143,7 +151,7 @@ impl Reader {
         self.directives.inputs.push(Input {
             source,
             name,
-            version: said.choice("version", Version::from_word),
+            version,
             ready: said.choice("ready", Ready::from_word),
             include: said.patterns("include"),
             exclude: said.patterns("exclude"),
@@ -167,8 +175,17 @@ impl Reader {
             include: said.patterns("include"),
             exclude: said.patterns("exclude"),
             every_s: None,
+            evicts: said.text("evict") == Some("yes"),
             checkpoint: None,
         };
+        let is_absolute = output.path.scratch().is_empty();
+        if is_absolute && (said.verb.name == "checkpoint" || said.word("every").is_some()) {
+            let text = format!("'{}' is in no scratch directory, so it can be copied only after the job", path.value);
+            return Err(said.fail(Code::Value, text, "name a scratch directory, as in work:results/"));
+        }
+        if output.evicts && !is_absolute {
+            return Err(said.fail(Code::Key, "'evict=' applies only to an absolute path".into(), "remove it"));
+        }
         if self.directives.outputs.iter().any(|other| other.destination == output.destination) {
             let text = format!("two outputs go to '{}'", output.destination);
             return Err(said.fail(Code::Duplicate, text, "give each its own destination"));
@@ -247,7 +264,8 @@ impl Reader {
             let is_drop_box = scratch == Output::DROP_BOX && output.path.path().is_empty();
             let is_workspace =
                 output.checkpoint.is_none() && directives.workspaces.iter().any(|used| used.name == scratch);
-            if !is_drop_box && !is_workspace && !directives.scratch.iter().any(|declared| declared.name == scratch) {
+            let is_declared = directives.scratch.iter().any(|declared| declared.name == scratch);
+            if !(scratch.is_empty() || is_drop_box || is_workspace || is_declared) {
                 let text = format!("'{}' refers to an undeclared scratch directory", output.path);
                 let remedy = format!("add '#FOREBAY scratch name={scratch}'");
                 return Err(ValueError::new(Code::Name, text, remedy).at(line, column));
@@ -255,6 +273,11 @@ impl Reader {
         }
         Ok(directives)
     }
+}
+
+fn parse_version(text: &str) -> Result<Version, ValueError> {
+    let remedy = "write latest, pin, or at least 6 characters of an id that 'forebay job status' shows";
+    Version::from_word(text).ok_or_else(|| ValueError::new(Code::Value, format!("'{text}' is not a version"), remedy))
 }
 
 fn parse_keep(text: &str) -> Result<u32, ValueError> {

@@ -105,7 +105,7 @@ fn refusals_name_line_column_and_remedy() {
         ("#FOREBAY in", Code::Argument, 10, "no source"),
         ("#FOREBAY in s3://b/x s3://b/y", Code::Argument, 22, "unexpected argument"),
         ("#FOREBAY in s3://b/x as = y", Code::Argument, 22, "write as=..."),
-        ("#FOREBAY in /data/x", Code::Value, 13, "file:///"),
+        ("#FOREBAY in data/x", Code::Value, 13, "file:///"),
         ("#FOREBAY in ftp://b/x", Code::Unsupported, 13, "ftp://"),
         ("#FOREBAY in s3://b/é/$USER/", Code::Variable, 22, "%u (user)"),
         ("#FOREBAY in \"s3://b/$USER/\"", Code::Variable, 21, "%u (user)"),

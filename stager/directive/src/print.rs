@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::choice::{Commit, Conflict, Gate, Notify, OnError, Ready, When};
+use crate::choice::{Commit, Conflict, Gate, Notify, OnError, Ready, Version, When};
 use crate::grammar::MAGIC;
 use crate::statement::{Checkpoint, Directives, Input, Options, Output, Scratch, WorkspaceUse};
 use crate::value::{print_duration, print_size};
@@ -61,6 +61,11 @@ impl fmt::Display for Scratch {
 impl fmt::Display for Input {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "in {} as={}", Quoted(self.source.as_str()), self.name)?;
+        match &self.version {
+            Version::Latest => {}
+            Version::Pin => write!(f, " version=pin")?,
+            Version::Id(id) => write!(f, " version={id}")?,
+        }
         if self.ready != Ready::default() {
             write!(f, " ready={}", self.ready)?;
         }
@@ -118,6 +123,9 @@ impl fmt::Display for Output {
         if let Some(checkpoint) = &self.checkpoint {
             write!(f, " {checkpoint}")?;
             return write_patterns(f, &[], &self.exclude);
+        }
+        if self.evicts {
+            write!(f, " evict=yes")?;
         }
         if self.when != When::default() {
             write!(f, " when={}", self.when)?;

@@ -7,7 +7,7 @@ use crate::value::{MAX_DURATION_S, env_name};
 
 #[test]
 fn defaults_are_left_out() {
-    let text = "#FOREBAY scratch name=work capacity=2GiB\n#FOREBAY in s3://b/x ready=100% version=pin\n\
+    let text = "#FOREBAY scratch name=work capacity=2GiB\n#FOREBAY in s3://b/x ready=100% version=latest\n\
                 #FOREBAY out work:a s3://b/y/ conflict=fail\n#FOREBAY opt gate=auto\n";
     let printed = Directives::parse(text, "").unwrap().to_string();
     assert_eq!(
@@ -32,7 +32,7 @@ fn the_patterns_of_an_output_survive_printing() {
     assert_eq!(Directives::parse(&said.to_string(), "").unwrap(), said);
 }
 
-fn word<T: Copy + std::fmt::Debug + 'static>(
+fn word<T: std::fmt::Debug + 'static>(
     of: fn(&str) -> Option<T>,
     words: &'static [&'static str],
 ) -> impl Strategy<Value = T> {
@@ -73,8 +73,9 @@ prop_compose! {
     fn input()(
         source in uri(), name in name(), include in patterns(), exclude in patterns(),
         ready in word(Ready::from_word, Ready::WORDS), is_writable in any::<bool>(),
+        version in word(Version::from_word, &["latest", "pin", "0a1b2c"]),
     ) -> Input {
-        Input { source, name, version: Version::Pin, ready, include, exclude, is_writable }
+        Input { source, name, version, ready, include, exclude, is_writable }
     }
 }
 
@@ -89,7 +90,8 @@ prop_compose! {
     ) -> (prop::sample::Index, String, Output) {
         let any_path = ScratchPath::parse("work:").expect("a path");
         let output = Output {
-            path: any_path, destination, when, conflict, required, marker, include, exclude, every_s, checkpoint: None,
+            path: any_path, destination, when, conflict, required, marker, include, exclude, every_s, evicts: false,
+            checkpoint: None,
         };
         (scratch, path, output)
     }

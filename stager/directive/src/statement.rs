@@ -11,8 +11,8 @@ pub struct Directives {
     pub scratch: Vec<Scratch>,
     /// `in` statements, in the order written; names are unique, also as variables.
     pub inputs: Vec<Input>,
-    /// `out` and `checkpoint` statements, in the order written; destinations are unique and every path names a declared
-    /// scratch, a workspace, or all of [`Output::DROP_BOX`].
+    /// `out` and `checkpoint` statements, in the order written; destinations are unique and every path is absolute or names a
+    /// declared scratch, a workspace, or all of [`Output::DROP_BOX`].
     pub outputs: Vec<Output>,
     /// `use workspace=` statements, in the order written; their names are unique, also as variables.
     pub workspaces: Vec<WorkspaceUse>,
@@ -92,6 +92,8 @@ pub struct Output {
     pub exclude: Vec<String>,
     /// `every=`: the seconds between the copies that are taken while the job runs.
     pub every_s: Option<u64>,
+    /// `evict=yes`: the hot copy is freed after the delivery.
+    pub evicts: bool,
     /// The rest of the statement, if it is a `checkpoint`.
     pub checkpoint: Option<Checkpoint>,
 }

@@ -122,7 +122,7 @@ fn check_length(text: &str) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// A place in a cold tier or a snapshot, substitutions replaced.
+/// A place in a cold tier, a snapshot or the filesystem, substitutions replaced.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Place {
@@ -156,6 +156,12 @@ pub enum Place {
         /// Path below the snapshot's root; empty for all of it.
         path: String,
     },
+    /// An absolute path, as the nodes see it.
+    Path(String),
+}
+
+fn is_absolute(text: &str) -> bool {
+    text.starts_with('/') || text.starts_with("%d/")
 }
 
 /// Splits `snapshot://NAME/path` into the name and the path. Returns `None` for any other scheme.
@@ -171,6 +177,7 @@ impl fmt::Display for Place {
             Self::Azure { container, key } => write!(f, "az://{container}/{key}"),
             Self::Gcs { bucket, key } => write!(f, "gs://{bucket}/{key}"),
             Self::Snapshot { name, path } => write!(f, "{SNAPSHOT_SCHEME}{name}/{path}"),
+            Self::Path(path) => f.write_str(path.trim_suffix('/')),
         }
     }
 }
@@ -191,6 +198,9 @@ fn snapshot_place(name: &str, path: &str) -> Result<Place, ValueError> {
 fn place(text: &str) -> Result<Place, ValueError> {
     let bad = |text: String| ValueError::new(Code::Value, text, URI_REMEDY);
     check_length(text)?;
+    if is_absolute(text) {
+        return check_components(text.trim_prefix('/')).map(|()| Place::Path(text.to_owned()));
+    }
     if let Some((name, path)) = split_snapshot(text) {
         return snapshot_place(name, path);
     }
@@ -220,7 +230,7 @@ fn place(text: &str) -> Result<Place, ValueError> {
         }
         "file" => {
             let inner = rest.trim_prefix('/');
-            if !(rest.starts_with('/') || rest.starts_with("%d/")) || inner.is_empty() {
+            if !is_absolute(rest) || inner.is_empty() {
                 return Err(bad(format!("'{text}' is not an absolute path below '/'")));
             }
             check_components(inner)?;
@@ -243,6 +253,9 @@ impl Uri {
     /// Validates the syntax of a place in a cold tier, without checking that it exists.
     pub fn parse(text: &str) -> Result<Self, ValueError> {
         let uri = Self::parse_source(text)?;
+        if uri.is_path() {
+            return Err(ValueError::new(Code::Value, format!("'{text}' is not a URI"), URI_REMEDY));
+        }
         if uri.is_snapshot() {
             let text = format!("'{text}' is in a snapshot, which only the directive 'in' can name");
             return Err(ValueError::new(Code::Value, text, URI_REMEDY));
@@ -250,7 +263,7 @@ impl Uri {
         Ok(uri)
     }
 
-    /// Like [`Self::parse`], for the source of an input, which may also be in a snapshot.
+    /// Like [`Self::parse`], for the source of an input, which may also be in a snapshot or a path.
     pub fn parse_source(text: &str) -> Result<Self, ValueError> {
         check_template(text)?;
         place(text)?;
@@ -260,6 +273,11 @@ impl Uri {
     /// Whether it names a place in a snapshot.
     pub fn is_snapshot(&self) -> bool {
         split_snapshot(&self.0).is_some()
+    }
+
+    /// Whether it is a path of the filesystem.
+    pub fn is_path(&self) -> bool {
+        is_absolute(&self.0)
     }
 
     /// The text as written.
@@ -300,7 +318,8 @@ impl fmt::Display for Uri {
     }
 }
 
-/// A path in a scratch of the job, with substitutions not yet replaced. Written `scratch:path`.
+/// A path in a scratch of the job, with substitutions not yet replaced. Written `scratch:path`. An absolute path
+/// is in no scratch, so that name is empty.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct ScratchPath {
     scratch: String,
@@ -312,6 +331,9 @@ impl ScratchPath {
     pub fn parse(text: &str) -> Result<Self, ValueError> {
         check_template(text)?;
         check_length(text)?;
+        if is_absolute(text) {
+            return place(text).map(|_| Self { scratch: String::new(), path: text.to_owned() });
+        }
         let Some((scratch, path)) = text.split_once(':') else {
             return Err(ValueError::new(
                 Code::Value,
@@ -334,16 +356,17 @@ impl ScratchPath {
         &self.scratch
     }
 
-    /// The relative path as written; empty means the whole scratch.
+    /// The path as written; empty means the whole scratch.
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    /// The relative path for one job.
+    /// The path for one job.
     pub fn resolve(&self, with: &Substitutions) -> Result<String, ExpandError> {
         let expanded = expand(&self.path, with)?;
         let checked = check_length(&expanded).and_then(|()| match expanded.is_empty() {
             true => Ok(()),
+            false if self.scratch.is_empty() => place(&expanded).map(drop),
             false => check_components(&expanded),
         });
         match checked {
@@ -355,7 +378,7 @@ impl ScratchPath {
 
 impl fmt::Display for ScratchPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.scratch, self.path)
+        write!(f, "{}{}{}", self.scratch, if self.scratch.is_empty() { "" } else { ":" }, self.path)
     }
 }
 

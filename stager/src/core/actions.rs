@@ -27,8 +27,9 @@ pub(crate) fn action_of(
     Some(match slot {
         Slot::Script | Slot::Split | Slot::Import(_) | Slot::Recall(_) => return None,
         Slot::Probe(index) => {
-            let InputRecord { uri, include, exclude, damaged_generation, .. } =
-                record.inputs.get(index as usize)?.clone();
+            let input = record.inputs.get(index as usize)?;
+            let (uri, InputRecord { include, exclude, damaged_generation, .. }) =
+                (input.source().into(), input.clone());
             Action::Probe { uri, uid, gid, write: false, damaged: damaged_generation, include, exclude }
         }
         Slot::ProbeOut(index) => {
@@ -39,15 +40,19 @@ pub(crate) fn action_of(
             let input = record.inputs.get(index as usize)?;
             match input.snapshot {
                 Some(snapshot) => Action::HoldSnapshot { snapshot, uri: input.uri.clone(), job, held: true },
+                None if input.is_path() => Action::UseInPlace(input.probed.as_ref()?.in_place?),
                 None => Action::Dataset { dataset: input.dataset?, uid, gid, job },
             }
         }
         Slot::View => Action::CreateView(record.view_spec()),
         Slot::Aside => Action::MoveView { job, to: record.name_aside() },
         Slot::Confirm(_) => Action::AwaitJournal,
-        Slot::Export(_) | Slot::Remove | Slot::Restore(_) | Slot::RemoveClone(_) | Slot::Evict => {
-            run(record, slot, policy)?
-        }
+        Slot::Export(_)
+        | Slot::Remove
+        | Slot::Restore(_)
+        | Slot::RemoveClone(_)
+        | Slot::Evict
+        | Slot::EvictOutput(_) => run(record, slot, policy)?,
         Slot::Workspace(index) => {
             Action::FindWorkspace { workspace: record.options.workspaces.get(index as usize)?.clone(), uid, gid }
         }
@@ -107,6 +112,10 @@ fn run(record: &Record, slot: Slot, policy: &Policy) -> Option<Action> {
             (TaskKind::Export, index, Work::Restore(Box::new(record.restore(record.outputs.get(index as usize)?)?)))
         }
         Slot::Evict => (TaskKind::Evict, 0, Work::Evict),
+        Slot::EvictOutput(index) => {
+            let OutputRecord { path, uri, .. } = record.outputs.get(index as usize)?.clone();
+            (TaskKind::Evict, index + 1, Work::EvictOutput { path, uri })
+        }
         _ => (TaskKind::Remove, 0, Work::RemoveView),
     };
     // A copy outlives its attempt, and a later one may get its index.
@@ -127,7 +136,9 @@ pub fn export_prefix(prefix: &str, conflict: Conflict, attempt: u32) -> String {
 }
 
 fn files_of(record: &Record, output: &OutputRecord, policy: &Policy) -> OutputFiles {
-    let path = format!("{}/{}", output.scratch, output.path).trim_end_matches('/').to_owned();
+    let path =
+        if output.scratch.is_empty() { output.path.clone() } else { format!("{}/{}", output.scratch, output.path) };
+    let path = path.trim_end_matches('/').to_owned();
     let workspace = record.workspace_named(&output.scratch).and_then(|used| used.path.as_ref()?.rsplit_once('/'));
     let workspaces = workspace.map(|(above, _)| above.to_owned());
     // The path that the job itself used: its symlinks do not change when the view is moved aside.
@@ -180,6 +191,8 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
     let replaces = meets_copy || output.conflict == Conflict::Overwrite;
     let has_failed = replaces && output.copy.is_none() && record.stage_out.failed_round == Some(record.round);
     let outcome = if has_failed { ", unsuccessful" } else { "" };
+    // A generation may come from several jobs.
+    let inputs = if output.checkpoint.is_none() { record.versions_label() } else { String::new() };
     Some(Work::Export(Box::new(Export {
         files: files_of(record, output, policy),
         clone: output.copy.as_ref().map(|copy| copy.serial),
@@ -187,7 +200,7 @@ fn export(record: &Record, index: u32, policy: &Policy) -> Option<Work> {
         conflict: if is_overtaken { Conflict::Fail } else { output.conflict },
         attempt: record.attempt,
         marker: marker.unwrap_or_else(|| output.marker.clone()),
-        label: format!("{}/{job} attempt {}{outcome}", record.key.cluster, record.attempt),
+        label: format!("{}/{job} attempt {}{inputs}{outcome}", record.key.cluster, record.attempt),
         id,
         tag: format!("job-{job}"),
         meets_copy,

@@ -1,13 +1,13 @@
 //! Applies the replies, failures and progress reports of effects to the records.
 
 use forebay_control::view::ControlFile;
-use forebay_directive::OnError;
+use forebay_directive::{Gate, OnError};
 use forebay_wire::tier::Progress;
 
 use crate::core::effect::{Answer, Effect, EffectId, Failure, Slot};
 use crate::core::ids::Millis;
 use crate::core::reconciler::Reconciler;
-use crate::core::record::{OutputState, Release};
+use crate::core::record::{InputRecord, OutputState, Release};
 use crate::core::{CloneState, Core, Eviction, attach};
 
 impl Core {
@@ -64,6 +64,9 @@ impl Reconciler<'_> {
         if id.generation != self.record.generation {
             return;
         }
+        if let Slot::EvictOutput(index) = id.slot {
+            return self.output_evicted(index, answer.err());
+        }
         match answer {
             Ok(answer) => {
                 self.record.retries.retain(|retry| retry.slot != id.slot);
@@ -107,10 +110,15 @@ impl Reconciler<'_> {
                 }
             }
             (Slot::View, _) => self.record.view.exists = true,
-            (Slot::Workspace(index), Answer::Workspace(path)) => {
-                if let Some(workspace) = self.record.options.workspaces.get_mut(index as usize) {
-                    workspace.path = Some(path);
-                }
+            (Slot::Workspace(index), Answer::Workspace(path, probed)) => {
+                let Some(workspace) = self.record.options.workspaces.get_mut(index as usize) else { return };
+                workspace.path = Some(path);
+                let (name, wait_hot) =
+                    (format!("workspace={}", workspace.name), self.record.stage_in.gate != Gate::Lazy);
+                self.record.inputs.extend(probed.map(|probed| {
+                    let (uri, probed) = (probed.prefix.clone(), Some(probed));
+                    InputRecord { name, uri, wait_hot, probed, is_workspace: true, ..InputRecord::default() }
+                }));
             }
             (Slot::CloneInput(index), _) => {
                 if let Some(input) = self.record.inputs.get_mut(index as usize) {

@@ -7,7 +7,7 @@ use super::datasets::{DatasetInput, Source, Step};
 use super::world::{AfterEffect, World, finished, policy};
 use super::*;
 
-const ALICE: (u32, u32) = (1000, 1000);
+pub(super) const ALICE: (u32, u32) = (1000, 1000);
 
 pub(super) fn uri(name: &str) -> String {
     format!("s3://b/{name}/")
@@ -34,10 +34,14 @@ impl World {
         self.settle();
     }
 
-    fn request(&mut self, request: DatasetRequest) -> Result<(), String> {
+    pub(super) fn request(&mut self, request: DatasetRequest) -> Result<(), String> {
         self.core.request_datasets(self.now, ALICE, request).map_err(|refusal| refusal.code)?;
         self.settle();
         Ok(())
+    }
+
+    pub(super) fn version_of(&self, job: u32) -> String {
+        self.core.status(self.core.find(job).unwrap(), self.now).inputs[0].version.clone().unwrap()
     }
 
     fn states(&mut self, uid: u32, name: &str) -> Vec<DatasetState> {
@@ -338,4 +342,42 @@ fn after_a_restore_its_owner_evicts_a_dataset_by_its_uri() {
     world.restart();
     world.request(DatasetRequest::Evict { target: uri("a"), remove: false }).unwrap();
     assert_eq!(world.tier.sources(Step::Evict), [uri("a")]);
+}
+
+#[test]
+fn pin_stays_with_its_version_when_the_source_is_prefetched_again() {
+    let mut world = World::new();
+    world.sources.insert(uri("a"));
+    world.request(DatasetRequest::Pin { target: uri("a") }).unwrap();
+    world.tier.pin = "q".into();
+    world.request(DatasetRequest::Prefetch { uri: uri("a"), include: vec![], exclude: vec![], keep_s: 9_999 }).unwrap();
+    world.restart();
+    let kept = |world: &mut World| {
+        let datasets = world.core.list_datasets(world.now, ALICE.0, None).datasets;
+        datasets.iter().map(|it| (it.pinned, it.keep_s.is_some())).collect::<Vec<_>>()
+    };
+    assert_eq!(kept(&mut world), [(false, true), (true, false)], "the newest comes first");
+    world.request(DatasetRequest::Unpin { target: uri("a") }).unwrap();
+    world.restart();
+    assert_eq!(kept(&mut world), [(false, false); 2]);
+}
+
+#[test]
+fn named_version_is_read_again_and_never_imported_again() {
+    let mut world = World::new();
+    world.submit_reader(2, "a", "");
+    world.complete(2);
+    let (first, short) = (world.version_of(2), &world.version_of(2)[..8]);
+    world.tier.pin = "q".into();
+    world.submit_reader(4, "a", &format!("version={short}"));
+    world.complete(4);
+    assert_eq!((world.version_of(4), world.tier.tasks.len()), (first.clone(), 2));
+    world.submit_reader(5, "a", &format!("version={short}"));
+    world.request(DatasetRequest::Evict { target: first, remove: true }).unwrap();
+    world.submit_reader(6, "a", &format!("version={short}"));
+    world.settle();
+    for job in [5, 6] {
+        assert_eq!(world.core.find(job).unwrap().blocked.as_ref().unwrap().code, "E-IN-VERSION");
+    }
+    assert_eq!(world.tier.sources(Step::Import).len(), 1);
 }

@@ -9,7 +9,7 @@ pub struct OutputFiles {
     pub workspaces: Option<String>,
     /// Absolute path at which the job sees the view.
     pub view_path: String,
-    /// Path below the view.
+    /// Path below the view, or an absolute path on the nodes.
     pub path: String,
     /// The other absolute paths at which the job sees scratch directories, each with its path in the view. All end with `/`.
     pub aliases: Vec<(String, String)>,

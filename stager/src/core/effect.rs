@@ -9,7 +9,7 @@ use forebay_types::{FsId, InodeId, TaskId, TierId, Uuid};
 use forebay_wire::tier::{Generation, LeftOut, Progress};
 use serde::{Deserialize, Serialize};
 
-use crate::core::datasets::DatasetEffect;
+use crate::core::datasets::{DatasetEffect, Readers};
 use crate::core::delivery::{Export, OutputFiles, Rest, Restore};
 use crate::core::ids::JobKey;
 use crate::core::options::WorkspaceRecord;
@@ -88,6 +88,8 @@ pub enum Slot {
     Confirm(u32),
     /// Put a checkpoint's generation into the scratch.
     Restore(u32),
+    /// Free the hot copy of a delivered path.
+    EvictOutput(u32),
 }
 
 impl Slot {
@@ -154,7 +156,7 @@ impl Slot {
     /// Whether the effect is a task on a storage host, which the stager polls until it ends.
     #[must_use]
     pub fn is_task(self) -> bool {
-        matches!(self, Self::Export(_) | Self::Remove | Self::Evict | Self::Restore(_))
+        matches!(self, Self::Export(_) | Self::Remove | Self::Evict | Self::EvictOutput(_) | Self::Restore(_))
     }
 }
 
@@ -174,6 +176,8 @@ pub struct InputLink {
     pub name: String,
     /// Where it points, relative to `in/`.
     pub target: String,
+    /// The dataset, by which the input also gets a path that is the same in all jobs.
+    pub version: Option<Uuid>,
 }
 
 impl InputLink {
@@ -181,20 +185,20 @@ impl InputLink {
     #[must_use]
     pub fn to_dataset(name: &str, dataset: Uuid, file: Option<&str>) -> Self {
         let below = file.map(|file| format!("/{file}")).unwrap_or_default();
-        Self { name: name.into(), target: format!("{DATASETS_FROM_INPUT}/{dataset}{below}") }
+        Self { name: name.into(), target: format!("{DATASETS_FROM_INPUT}/{dataset}{below}"), version: Some(dataset) }
     }
 
     /// Returns a link to an input's writable clone.
     #[must_use]
     pub fn to_clone(name: &str) -> Self {
-        Self { name: name.into(), target: format!("../{CLONED_INPUTS}/{name}") }
+        Self { name: name.into(), target: format!("../{CLONED_INPUTS}/{name}"), version: None }
     }
 
     /// Returns a link to a path in a snapshot.
     #[must_use]
     pub fn to_snapshot(name: &str, snapshot: &str, path: &str) -> Self {
         let target = format!("{SNAPSHOTS_FROM_INPUT}/{snapshot}/{path}");
-        Self { name: name.into(), target: target.trim_end_matches('/').into() }
+        Self { name: name.into(), target: target.trim_end_matches('/').into(), version: None }
     }
 }
 
@@ -235,6 +239,8 @@ pub enum Work {
     RemoveClone(u32),
     /// Move the view's data to a cold tier.
     Evict,
+    /// Move the user's files at a path to the tier of `uri`.
+    EvictOutput { path: String, uri: String },
 }
 
 /// What is cloned.
@@ -323,6 +329,8 @@ pub enum Action {
         /// The job that holds the dataset.
         job: u32,
     },
+    /// Nothing: the dataset at this inode holds it for all its jobs. The reply is that of [`Self::Dataset`].
+    UseInPlace(InodeId),
     /// Begin or end a job's hold on a snapshot.
     HoldSnapshot {
         /// The snapshot.
@@ -465,8 +473,8 @@ pub enum Answer {
     Script(Option<String>),
     /// Reply to [`Action::Notify`]: the topic that was delivered.
     Notified(String),
-    /// Reply to [`Action::FindWorkspace`]: its path.
-    Workspace(String),
+    /// Reply to [`Action::FindWorkspace`]: its path, and its probe unless it cannot be held.
+    Workspace(String, Option<Probed>),
     /// Reply to [`Action::Probe`].
     Probed(Probed),
     /// Reply to [`Action::Dataset`]: the dataset's directory. A new hold on a snapshot gets the snapshot's root.
@@ -511,6 +519,33 @@ pub struct Probed {
     /// Of the damaged generations that `gen-newest` has skipped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Problem>,
+    /// The inode of a source that is a path. `prefix` is then that path without symlinks, and no files are counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_place: Option<InodeId>,
+    /// For a link's source: whose rights it was listed with.
+    #[serde(default, skip_serializing_if = "Readers::is_owner")]
+    pub readers: Readers,
+}
+
+impl Probed {
+    /// Returns the result for a version at a prefix, without any counts.
+    #[must_use]
+    pub fn new(tier: TierId, prefix: String, pin: String) -> Self {
+        let (file, files, bytes, left_out, snapshot, warnings, in_place, readers) = Default::default();
+        Self { tier, prefix, file, files, bytes, pin, left_out, snapshot, warnings, in_place, readers }
+    }
+
+    /// Returns the result for a path on the nodes that has no symlinks.
+    #[must_use]
+    pub fn of_path(path: String, inode: InodeId) -> Self {
+        Self { in_place: Some(inode), ..Self::new(TierId(0), path, inode.0.to_string()) }
+    }
+
+    /// Returns the arguments of [`Self::of_path`].
+    #[must_use]
+    pub fn place(&self) -> Option<(&str, InodeId)> {
+        Some((&self.prefix, self.in_place?))
+    }
 }
 
 /// Why an effect failed. Its fault class decides whether it is retried or left to the user.

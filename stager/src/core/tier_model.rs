@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_types::{InodeId, Owner, Uuid};
 
-use super::datasets::{Dataset, DatasetAction, DatasetAnswer, DatasetEffect, DatasetInput, Entry, Space, Step, Target};
+use super::datasets::{
+    Change, Dataset, DatasetAction, DatasetAnswer, DatasetEffect, DatasetInput, Entry, Readers, Space, Step, Target,
+};
 use super::world::{AfterEffect, World, finished, infra};
-use super::{Answer, Failure, Input};
+use super::{Answer, Failure, Input, Probed};
 
 pub struct TierModel {
     pub total_bytes: u64,
@@ -38,6 +40,14 @@ pub struct TierModel {
     pub warm: BTreeSet<Uuid>,
     /// The tasks that have run, with their sources.
     pub tasks: Vec<(Step, String)>,
+    /// Who may read every source.
+    pub readers: Readers,
+    /// The version that each link's directory has, and the readers of the directories.
+    pub shown: BTreeMap<String, Uuid>,
+    pub opened: BTreeMap<Option<Uuid>, Readers>,
+    /// The datasets that hold their paths.
+    pub holding: BTreeSet<Uuid>,
+    paths: BTreeMap<String, InodeId>,
     journal: BTreeMap<Target, Entry>,
     inodes: u64,
 }
@@ -63,6 +73,11 @@ impl Default for TierModel {
             directories,
             hot,
             tasks,
+            readers: Readers::Owner,
+            shown: BTreeMap::new(),
+            opened: BTreeMap::new(),
+            holding: BTreeSet::new(),
+            paths: BTreeMap::new(),
             journal,
             inodes: 0,
         }
@@ -105,6 +120,11 @@ impl TierModel {
         *self.directories.entry(dataset).or_insert(InodeId(self.inodes))
     }
 
+    pub fn inode_of(&mut self, path: &str) -> InodeId {
+        self.inodes += 1;
+        *self.paths.entry(path.into()).or_insert(InodeId(self.inodes))
+    }
+
     pub fn used_bytes(&self) -> u64 {
         let whole = 1000 * self.hot.values().collect::<BTreeSet<_>>().len() as u64;
         self.other_bytes + whole + self.partly_hot.values().sum::<u64>()
@@ -137,6 +157,23 @@ impl World {
                 Answer::Probed(probed) => DatasetAnswer::Probed(probed),
                 other => panic!("{other:?}"),
             }),
+            DatasetAction::ListLink(link) => self.probe(&link.source.uri, false).map(|answer| {
+                let (Answer::Probed(probed), readers) = (answer, self.tier.readers) else { panic!("no probe") };
+                let probed = Probed { pin: format!("{} {readers:?}", probed.pin), readers, ..probed };
+                DatasetAnswer::Linked(probed, self.tier.inode_of(link.path()))
+            }),
+            DatasetAction::Show(show) => {
+                self.tier.opened.extend(show.open.iter().copied());
+                match show.change {
+                    Change::None => {}
+                    Change::To { version, .. } => {
+                        assert!(self.tier.directories.contains_key(&version), "{version} is shown without its names");
+                        self.tier.shown.insert(show.path.clone(), version);
+                    }
+                    Change::Remove => drop(self.tier.shown.remove(&show.path)),
+                }
+                Ok(DatasetAnswer::Shown(show))
+            }
             DatasetAction::Run { step, dataset, .. } => self.run_for_dataset(step, &dataset),
         };
         match then {
@@ -155,10 +192,15 @@ impl World {
             return Err(infra());
         }
         let tier = &mut self.tier;
-        if step == Step::Import {
-            tier.ensure(dataset.id);
+        match (step, dataset.place()) {
+            (Step::Import, None) => drop(tier.ensure(dataset.id)),
+            (Step::Import, Some(_)) => drop(tier.holding.insert(dataset.id)),
+            (Step::Release, _) => drop(tier.holding.remove(&dataset.id)),
+            (Step::Evict | Step::Remove, _) => assert!(!tier.holding.contains(&dataset.id), "it holds itself"),
+            (Step::Recall, _) => {}
         }
-        let Some(dir) = tier.directories.get(&dataset.id).copied() else { return Ok(DatasetAnswer::Gone) };
+        let dir = dataset.place().map(|(_, inode)| inode).or(tier.directories.get(&dataset.id).copied());
+        let Some(dir) = dir else { return Ok(DatasetAnswer::Gone) };
         if step == Step::Evict && dataset.demotes && 1000 * (tier.warm.len() as u64 + 1) <= tier.warm_bytes {
             tier.hot.remove(&dataset.id);
             tier.warm.insert(dataset.id);
@@ -175,7 +217,8 @@ impl World {
         let (before, mut done) = (tier.used_bytes(), finished(10, 1000));
         match step {
             Step::Import if dataset.source.include == ["nothing"] => done = finished(0, 0),
-            Step::Import => {}
+            Step::Import if dataset.place().is_some() && !tier.hot.contains_key(&dataset.id) => done.done_bytes = 0,
+            Step::Import | Step::Release => {}
             Step::Recall => drop(tier.hot.insert(dataset.id, dataset.content)),
             Step::Evict | Step::Remove => drop(tier.hot.remove(&dataset.id)),
         }

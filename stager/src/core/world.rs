@@ -368,6 +368,7 @@ impl World {
         match action {
             Action::FetchScript(job) => Ok(Answer::Script(self.scripts.get(&job.job).cloned())),
             Action::Probe { uri, write, .. } => self.probe(&uri, write),
+            Action::UseInPlace(inode) => Ok(Answer::Dataset(inode)),
             Action::Dataset { dataset, job, .. } => {
                 self.holds.insert((dataset, job));
                 Ok(Answer::Dataset(self.tier.ensure(dataset)))
@@ -472,7 +473,7 @@ impl World {
                 Ok(Answer::Cloned(self.paths.clone()))
             }
             Action::FindWorkspace { workspace, .. } => {
-                Ok(Answer::Workspace(format!("/workspace/u/{}", workspace.name)))
+                Ok(Answer::Workspace(format!("/workspace/u/{}", workspace.name), None))
             }
             Action::UserComment { job, text } => {
                 if let Some(entry) = self.entry(&job) {
@@ -492,22 +493,15 @@ impl World {
                 InputSnapshot { id, name: name.into(), time_s: 86_400, cold_bytes: 0, partly_counted: false };
             return Ok(Answer::Probed(crate::snapshot_input::probed(snapshot, path, 10, 1000)));
         }
+        if uri.starts_with('/') {
+            return Ok(Answer::Probed(Probed::of_path(uri.into(), self.tier.inode_of(uri))));
+        }
         if !write && !self.sources.contains(uri) {
             return Err(user_problem("E-IN-404", format!("{uri} does not exist"), "make it"));
         }
         self.tier.probes += u32::from(!write);
         let (tier, prefix) = (TierId(1), uri.trim_start_matches("s3://b/").to_owned());
-        Ok(Answer::Probed(Probed {
-            tier,
-            prefix,
-            file: None,
-            files: 10,
-            bytes: 1000,
-            pin: self.tier.pin.clone(),
-            left_out: Vec::new(),
-            snapshot: None,
-            warnings: Vec::new(),
-        }))
+        Ok(Answer::Probed(Probed { files: 10, bytes: 1000, ..Probed::new(tier, prefix, self.tier.pin.clone()) }))
     }
 
     fn newest_generation(&self, uri: &str) -> Answer {
@@ -540,6 +534,10 @@ impl World {
                 self.clones.remove(&(view.into(), serial));
                 Ok(Answer::Done)
             }
+            Work::EvictOutput { path, .. } => {
+                self.tier.tasks.push((super::datasets::Step::Evict, path));
+                Ok(Answer::Done)
+            }
             Work::Evict => {
                 let bytes = self.tier.scratch_bytes.remove(view).unwrap_or(0);
                 self.tier.other_bytes -= bytes;
@@ -555,7 +553,9 @@ impl World {
                     return Ok(Answer::NothingThere);
                 }
                 if let Some(owed) = self.owed.get_mut(view) {
-                    owed.retain(|of| path.split_once('/').unwrap_or_default().1 != of.trim_end_matches('/'));
+                    owed.retain(|of| {
+                        *of != path && path.split_once('/').unwrap_or_default().1 != of.trim_end_matches('/')
+                    });
                 }
                 self.exported.push((id.key.job, path));
                 Ok(Answer::Finished(finished(3, 30)))

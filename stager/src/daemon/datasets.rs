@@ -64,7 +64,8 @@ impl Daemon {
         let (stop, stopped) = watch::channel(false);
         self.dataset_stops.insert(target, stop);
         let (performer, events) = (self.performer.clone(), self.events.clone());
-        let barrier = matches!(action, DatasetAction::Run { .. }).then(|| self.journal.barrier());
+        let barrier = matches!(action, DatasetAction::Run { .. } | DatasetAction::ListLink(_) | DatasetAction::Show(_))
+            .then(|| self.journal.barrier());
         tokio::spawn(async move {
             let event = |input| Event::Input(Input::Dataset(input));
             // Drop the progress report if the queue is full; a newer one will follow.

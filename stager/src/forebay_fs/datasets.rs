@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use forebay_client::{ClientError, Filesystem, wall_clock};
-use forebay_control::view::{IMPORTS, JOBS};
+use forebay_control::view::{IMPORTS, JOBS, VERSIONS};
 use forebay_types::{Errno, InodeId, Owner, TierId, Uuid};
 use forebay_wire::cluster::{ClusterReply, ClusterRequest};
 use forebay_wire::meta::{QuotaState, XattrWhen};
@@ -77,6 +77,14 @@ impl DatasetFs for ForebayFs {
         let names = self.with(&path, async |calls| calls.fs.listxattr(&ROOT, dir.ino).await).await?;
         let holder = names.iter().find_map(|name| name.strip_prefix(HOLD_PREFIX.as_bytes()));
         Ok(Some((parent, dir.ino, holder.map(|holder| String::from_utf8_lossy(holder).into_owned()))))
+    }
+
+    async fn remove_stable_paths(&self, dataset: Uuid) -> Result<(), FsError> {
+        let remove = |calls: Calls| async move {
+            let Some(versions) = calls.find_own(VERSIONS).await? else { return Ok(()) };
+            calls.remove_tree(versions, &dataset.to_string()).await
+        };
+        self.with(VERSIONS, remove).await
     }
 
     async fn quota_space(&self, owners: &[Owner]) -> Result<BTreeMap<Owner, Space>, FsError> {

@@ -2,15 +2,16 @@
 
 use bytes::Bytes;
 use forebay_client::ClientError;
-use forebay_control::view::{CONTROL, JOBS};
+use forebay_control::view::{CONTROL, JOBS, VERSIONS};
 use forebay_directive::Output;
 use forebay_types::{Attr, Cred, Errno, FileKind, InodeId, LifetimeClass, Limits, Owner, Quota};
+use forebay_wire::level::Level;
 use forebay_wire::meta::{NewNode, RenameHow, SetAttr, TreeEntry, XattrWhen};
 use forebay_wire::xattr;
 
 use super::ROOT;
 use super::calls::Calls;
-use crate::core::ViewSpec;
+use crate::core::{InputLink, ViewSpec};
 use crate::fs::SUBMITTED_XATTR;
 
 impl Calls {
@@ -71,8 +72,24 @@ impl Calls {
         Ok(true)
     }
 
+    /// Gives an input the path that all of its user's jobs have for this version and name.
+    async fn make_stable_path(&self, input: &InputLink) -> Result<(), ClientError> {
+        // The stager of the previous release would not remove it.
+        let Some(version) = input.version.filter(|_| self.fs.cluster().level() >= Level::NEWEST) else { return Ok(()) };
+        let versions = self.ensure_own(VERSIONS).await?;
+        let dir = self.directory(versions, &version.to_string(), (0, 0), 0o711, None).await?.ino;
+        match self.link(dir, &input.name, &input.target).await {
+            // Another job was quicker.
+            Err(ClientError::Posix(Errno::Exists)) => Ok(()),
+            made => made,
+        }
+    }
+
     pub async fn make_view(&self, view: &ViewSpec) -> Result<(), ClientError> {
         let owner = (view.uid, view.gid);
+        for input in &view.inputs {
+            self.make_stable_path(input).await?;
+        }
         let jobs = self.ensure_own(JOBS).await?;
         let (name, submitted) = (view.job.to_string(), view.submit_s.to_string());
         match self.make_new_view(jobs, view).await {

@@ -5,14 +5,18 @@ use forebay_types::{InodeId, TaskId};
 use forebay_wire::tier::Donor;
 use forebay_wire::tier::{Progress, Staging, TaskSpec, TierError, WarmStep};
 
+use super::links::reader_of;
+use super::paths::InPlace;
 use super::{Performer, Stop, tier_user};
 use crate::access::Use;
-use crate::core::datasets::{Dataset, DatasetAction, DatasetAnswer, Source, Step};
+use crate::core::datasets::{Dataset, DatasetAction, DatasetAnswer, Readers, Source, Step};
 use crate::core::user_problem;
 use crate::fs::{Located, StagingDirection, problem_of};
 
 /// The mode of a staged file whose source has none, and the limit for all others: read-only, and closed to other users.
 const FILE_MODE: u16 = 0o550;
+/// The same for a link, whose top directory keeps out those who may not read it.
+const LINKED_FILE_MODE: u16 = 0o555;
 
 impl Performer {
     /// Performs one dataset action. For a task, `stop` cancels it and `report` receives its progress.
@@ -38,14 +42,28 @@ impl Performer {
             DatasetAction::Inventory => {
                 self.call(StagingDirection::In, self.fs.dataset_ids()).await.map(DatasetAnswer::Inventory)
             }
-            DatasetAction::Probe(Source { uid, gid, uri, include, exclude }) => {
+            DatasetAction::Probe(Source { uid, gid, uri, include, exclude, .. }) => {
                 let user = tier_user(uid, gid).await?;
                 self.probe(&uri, user, (include, exclude), false).await.map(DatasetAnswer::Probed)
             }
+            DatasetAction::ListLink(link) => Box::pin(self.list_link(&link)).await,
+            DatasetAction::Show(show) => {
+                // No deadline: a large tree takes minutes, and each of its requests has one.
+                let _slot = self.clone_slots.acquire().await;
+                let exists =
+                    self.fs.in_place().show(&show).await.map_err(|it| problem_of(&it, StagingDirection::In))?;
+                Ok(if exists { DatasetAnswer::Shown(show) } else { DatasetAnswer::Gone })
+            }
             DatasetAction::Run { task, step, dataset, donors } => {
-                let Some((dir, spec)) = self.dataset_spec(step, &dataset, donors).await? else {
-                    return Ok(DatasetAnswer::Gone);
+                let found = match dataset.place() {
+                    Some(place) => match Box::pin(self.step_in_place(step, (&dataset, place), donors)).await? {
+                        Some(InPlace::Counted(count)) => return Ok(DatasetAnswer::Finished(place.1, count)),
+                        Some(InPlace::Task(spec)) => Some((place.1, spec)),
+                        None => None,
+                    },
+                    None => self.dataset_spec(step, &dataset, donors).await?,
                 };
+                let Some((dir, spec)) = found else { return Ok(DatasetAnswer::Gone) };
                 if step == Step::Evict && dataset.demotes && self.demote(task, dir, stop.clone()).await? {
                     return Ok(DatasetAnswer::Demoted);
                 }
@@ -74,14 +92,19 @@ impl Performer {
         dataset: &Dataset,
         donors: Vec<Donor>,
     ) -> Result<Option<(InodeId, TaskSpec)>, Problem> {
-        let (fs, Source { uid, gid, uri, include, exclude }) = (self.fs.fs_id(), dataset.source.clone());
+        let (fs, Source { uid, gid, uri, include, exclude, link }) = (self.fs.fs_id(), dataset.source.clone());
         if step == Step::Import {
+            let (reader, mode) = match link {
+                Some(_) => (reader_of(&dataset.source, dataset.readers()).await?, LINKED_FILE_MODE),
+                None => (tier_user(uid, gid).await?, FILE_MODE),
+            };
+            let gid = if let Readers::Group(group) = dataset.readers() { group } else { gid };
             // The user's own keys may have been removed since they admitted the probe.
-            let at = self.admit(&uri, (uid, gid), Use::Read).await?;
-            let links = Some(crate::access::link_scope(&self.access, (&uri, &at), (uid, gid)).await?);
+            let at = self.admit(&uri, (reader.uid, reader.gid), Use::Read).await?;
+            let links = Some(crate::access::link_scope(&self.access, (&uri, &at), (reader.uid, reader.gid)).await?);
             let Located { tier, prefix } = at;
             let into = self.call(StagingDirection::In, self.fs.ensure_dataset(dataset.id, uid, gid)).await?;
-            let (as_user, mode, sealed) = (Some(tier_user(uid, gid).await?), FILE_MODE, true);
+            let (as_user, sealed) = (Some(reader), true);
             let staging = Staging { fs, into, tier, prefix, uid, gid, mode, sealed, as_user, include, exclude, links };
             return Ok(Some((into, TaskSpec::Stage(Box::new(staging)))));
         }
@@ -95,7 +118,10 @@ impl Performer {
                 let held = TierError::Held { path: format!("dataset {}", dataset.id), holder };
                 return Err(problem_of(&held.into(), StagingDirection::In));
             }
-            (Step::Remove, None) => TaskSpec::Remove { fs, parent, name: dataset.id.to_string() },
+            (Step::Remove, None) => {
+                self.call(StagingDirection::In, self.fs.remove_stable_paths(dataset.id)).await?;
+                TaskSpec::Remove { fs, parent, name: dataset.id.to_string() }
+            }
             (Step::Evict, _) if uri.is_empty() => {
                 let tier =
                     self.call(StagingDirection::In, self.fs.tier_ids()).await?.into_iter().next().ok_or_else(|| {
@@ -107,7 +133,7 @@ impl Performer {
             (Step::Evict, _) => {
                 TaskSpec::Evict { fs, root, range: None, tier: self.locate(&uri, StagingDirection::In).await?.tier }
             }
-            (Step::Import | Step::Recall, _) => {
+            (Step::Import | Step::Recall | Step::Release, _) => {
                 let source = self.locate_for(uid, &uri, StagingDirection::In).await?;
                 self.call(StagingDirection::In, self.fs.set_donors(root, &source, donors)).await?;
                 TaskSpec::Recall { fs, root, range: None }

@@ -35,14 +35,26 @@ impl Performer {
         (uid, gid): (u32, u32),
         export: Export,
     ) -> Result<Option<TaskSpec>, Problem> {
-        let Export { files, clone, uri, conflict, attempt, marker, label, id, tag, keep, meets_copy, .. } = export;
+        let Export { mut files, clone, uri, conflict, attempt, marker, label, id, tag, keep, meets_copy, .. } = export;
+        let mut in_place = None;
+        if files.path.starts_with('/') && !view.is_empty() {
+            let found = Box::pin(self.follow(&files.path, &tier_user(uid, gid).await?, StagingDirection::Out)).await?;
+            let Some((real, top)) = found else { return Ok(None) };
+            let (above, last) = forebay_tier::name::split(&real);
+            (files.workspaces, files.path) = (Some(above.to_owned()), last.to_owned());
+            in_place = Some((real, top.ino));
+        }
         // A clone has waited already, and the mover waits for a transfer that is no job's.
         if clone.is_none() && files.workspaces.is_some() && !view.is_empty() {
             let waited = self.fs.trees().await_closed_files(view, &files).await;
             waited.map_err(|error| problem_of(&error, StagingDirection::Out))?;
         }
-        let OutputFiles { workspaces, mut view_path, path, include, exclude, .. } = files;
+        let OutputFiles { workspaces, mut view_path, mut path, include, exclude, .. } = files;
         let find = async {
+            if let Some((real, top)) = in_place {
+                (view_path, path) = (String::new(), real);
+                return Ok(Some(top));
+            }
             match (clone, &workspaces) {
                 (None, None) => self.fs.resolve(view, "").await,
                 (None, Some(path)) => self.fs.trees().directory(path).await,
@@ -106,7 +118,7 @@ impl Performer {
                 let parent = self.call(StagingDirection::Out, self.fs.resolve(view, &clones)).await?;
                 return Ok(parent.map(|parent| TaskSpec::Remove { fs, parent, name: serial.to_string() }));
             }
-            Work::Evict | Work::Restore(_) => return Ok(None),
+            Work::Evict | Work::EvictOutput { .. } | Work::Restore(_) => return Ok(None),
         }))
     }
 
@@ -129,6 +141,7 @@ impl Performer {
                 Box::pin(self.save(task, view, owner, *export, stop, report)).await
             }
             Work::Evict => Box::pin(self.evict(task, view, stop)).await,
+            Work::EvictOutput { path, uri } => Box::pin(self.evict_output(task, (&path, &uri), owner, stop)).await,
             work => Box::pin(self.export_or_remove(task, view, owner, work, stop, report)).await,
         }
     }

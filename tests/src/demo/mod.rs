@@ -44,6 +44,7 @@ const DATASET: Recipe = Recipe { seed: 1, small_files: 2000, large_mib: 256 };
 /// `tests/demo` has the same default.
 const DEFAULT_SLURM: &str = "24.11";
 const RUNNING: Duration = Duration::from_secs(120);
+const LINKED: Duration = Duration::from_secs(300);
 const DETECTED: Duration = Duration::from_secs(60);
 
 /// The demo's command-line options.
@@ -149,7 +150,8 @@ fn play(lab: &Lab, options: &Options, screen: &Screen, record: &mut Record) -> R
     }
 
     let mut job = JobRecord::default();
-    let outcome = train(&Stage { lab, site: &site, cold: &cold, screen }, &mut cluster, record, &mut job);
+    let stage = Stage { lab, site: &site, cold: &cold, screen };
+    let outcome = train(&stage, &mut cluster, record, &mut job);
     record.add(job);
     outcome?;
     if let Some(check) =
@@ -157,6 +159,7 @@ fn play(lab: &Lab, options: &Options, screen: &Screen, record: &mut Record) -> R
     {
         return Err(LabError::Lab(format!("has a dataset of {made:?}, but a node read {check:?}")));
     }
+    read_link(&stage)?;
     record.nodes_drained = site.slurm.drained_nodes()?.len() as u64;
     if options.keep {
         let down = cluster.down()?;
@@ -191,6 +194,24 @@ fn train(stage: &Stage<'_>, cluster: &mut Cluster, record: &mut Record, job: &mu
 
     screen.step("Show the job's report");
     stage.report(job)
+}
+
+/// Links the dataset, and runs a script that reads that path.
+fn read_link(Stage { lab, site, cold, screen }: &Stage<'_>) -> Result<(), LabError> {
+    screen.step("Link the dataset to a fixed path, and run a script without directives on it");
+    let (url, option) = (format!("{}/{}/", cold.url, scripts::DATASET), format!("--forebay=in {}", scripts::LINK));
+    let link = ["link", &url, scripts::LINK, "--refresh", "1h"];
+    let forebay = crate::node::own_program(&lab.node(crate::lab::CONTROLLER), "forebay")?;
+    let said = forebay.args(["--site", crate::site::SITE_FILE]).args(link).deadline(LINKED).run()?;
+    screen.note(&format!("$ forebay {}\n{said}{}", link.join(" "), scripts::unchanged()));
+    let id = site.slurm.submit(&User::alice(), &scripts::unchanged(), &[&option])?;
+    let job = site.slurm.wait_job_end(id, LINKED)?;
+    if job.state() != "COMPLETED" {
+        let output = std::fs::read_to_string(lab.shared().join(format!("job-{id}.out"))).unwrap_or_default();
+        return Err(LabError::Slurm(format!("job {id} could not read the link; its output:\n{output}\n{}", job.text)));
+    }
+    screen.note(&format!("alice submits it with \"{option}\", and job {id} finds every checksum right"));
+    Ok(())
 }
 
 /// Waits until both tasks are in their first epoch and kills two hosts. Returns how many died of SIGKILL.

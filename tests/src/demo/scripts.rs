@@ -29,3 +29,13 @@ sha256sum * >{SHARED}/results-$SLURM_JOB_ID.sha256
 "
     )
 }
+
+/// Where the dataset is linked.
+pub const LINK: &str = "/mnt/forebay/data/dataset";
+
+/// A batch script that knows nothing of Forebay.
+pub fn unchanged() -> String {
+    format!(
+        "#!/bin/bash -e\n#SBATCH -o {SHARED}/job-%j.out\ncd {LINK}\nsha256sum --check --quiet {SHARED}/{DATASET}.sha256\n"
+    )
+}

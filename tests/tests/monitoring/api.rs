@@ -88,7 +88,10 @@ fn tokens_read_and_change_the_cluster_within_their_roles_and_limits() {
         assert!(methods.as_object().unwrap().values().all(is_typed), "{path}");
         let path = path.replace("/api/v1/", "").replace("{fs}", "dev");
         // The other routes need a stager, or another name.
-        if methods["get"].is_object() && !path.contains('{') && !["jobs", "datasets"].contains(&path.as_str()) {
+        if methods["get"].is_object()
+            && !path.contains('{')
+            && !["jobs", "datasets", "links", "workspaces"].contains(&path.as_str())
+        {
             let (status, reply) = api(reader, "GET", &path, "");
             assert!(status == 200 && fits(&document, &schema(&methods["get"]), &reply), "{path}: {reply}");
         }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! job/<id>/in/<name>/...              the dataset that the view's symlink names
+//! .forebay/inputs/<dataset>/<name>    likewise, at a path that does not depend on the job
 //! .forebay/datasets/<dataset>/...
 //! ro/...                              the same tree again, on which the read-only mount sits
 //! ```
@@ -33,7 +34,7 @@ pub(crate) enum Place {
     Jobs,
     /// `job/<id>`
     View,
-    /// `job/<id>/in`
+    /// `job/<id>/in`, or `.forebay/inputs/<dataset>`
     Inputs,
     /// `job/<id>/in/<name>`, while it is shown as a symlink because it leads to no frozen dataset.
     Input,
@@ -43,6 +44,8 @@ pub(crate) enum Place {
     Control,
     /// `.forebay/datasets`, whose visible entries are all frozen.
     Datasets,
+    /// `.forebay/inputs`
+    Versions,
 }
 
 impl Place {
@@ -52,9 +55,10 @@ impl Place {
             (Self::Root, b"job") => Some(Self::Jobs),
             (Self::Root, b".forebay") => Some(Self::Control),
             (Self::Jobs, _) => Some(Self::View),
-            (Self::View, b"in") => Some(Self::Inputs),
+            (Self::View, b"in") | (Self::Versions, _) => Some(Self::Inputs),
             (Self::Inputs, _) => Some(Self::Input),
             (Self::Control, b"datasets") => Some(Self::Datasets),
+            (Self::Control, b"inputs") => Some(Self::Versions),
             _ => None,
         }
     }

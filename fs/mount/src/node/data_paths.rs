@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use forebay_client::Cluster;
+use forebay_client::{Cluster, Filesystem};
 use forebay_control::node::{PathBytes, PathReport};
+use forebay_control::view::{JOBS, VERSIONS};
 use forebay_direct::{BufferPool, PoolKeeper};
+use forebay_types::Cred;
 
 use super::document::Document;
 use crate::Traffic;
@@ -61,6 +63,22 @@ impl JobPaths {
     }
 }
 
+/// Takes the job's id out of the paths of its inputs, because programs key their caches on those. An input that a stager
+/// of the previous release has staged has no other path.
+async fn name_by_version(fs: &Filesystem, job: u32, env: &mut BTreeMap<String, String>) {
+    let inputs = format!("{JOBS}/{job}/in/");
+    for (variable, path) in env.clone() {
+        let (Some((mount, name)), Some(version)) = (path.rsplit_once(&inputs), env.get(&format!("{variable}_VERSION")))
+        else {
+            continue;
+        };
+        let stable = format!("{VERSIONS}/{version}/{name}");
+        if fs.resolve(&Cred::ROOT, stable.trim_end_matches('/')).await.is_ok() {
+            env.insert(variable, format!("{mount}{stable}"));
+        }
+    }
+}
+
 impl DataPaths {
     /// The report since the mount began.
     pub(super) fn of_node(&self) -> PathReport {
@@ -82,6 +100,7 @@ impl DataPaths {
     /// Points a job's inputs to the dataset mount where possible, and starts counting for it.
     pub(super) async fn attach(
         &self,
+        fs: &Filesystem,
         job: (u32, u32),
         view: &str,
         document: &Document,
@@ -91,6 +110,8 @@ impl DataPaths {
             Ok(datasets) => datasets.redirect(job, view, &document.read_only, env).await,
             Err(reason) => Some(reason.clone()),
         };
+        document.mark_directories(view, env);
+        name_by_version(fs, job.0, env).await;
         let wants_warm = env.remove(WARM).is_some();
         let warming = self.datasets.as_ref().ok().filter(|_| wants_warm).map(|datasets| datasets.warm(env));
         let main_mount_reason = match main_mount_reason {

@@ -72,7 +72,8 @@ pub(crate) async fn read_for_client(
 }
 
 /// Reads `len` bytes from the object's offset on. An imported object is not verified, and is read from its copy if an
-/// export has replaced it. The error is transient if the object is missing only because this host lacks the tier.
+/// export has replaced it, or else from the bucket's object versions. The error is transient
+/// if the object is missing only because this host lacks the tier.
 pub async fn read_object(stores: &Arc<Stores>, object: &ObjectRef, len: u64) -> Result<Bytes, TierError> {
     let read = read_any_copy(stores, object, len).await;
     if let Err(TierError::Missing { .. }) = &read {
@@ -99,7 +100,10 @@ async fn read_any_copy(stores: &Stores, object: &ObjectRef, len: u64) -> Result<
         Err(lost) if !lost.is_transient() && !key::is_evicted(&object.key) => {
             let copy = replaced::copy_of(stores, object).await?;
             match read_exactly(&stores.tier(copy.tier).await?, &copy, &[], len).await {
-                Err(error) if !error.is_transient() && !matches!(error, TierError::Verify { .. }) => Err(lost),
+                Err(error) if !error.is_transient() && !matches!(error, TierError::Verify { .. }) => {
+                    let earlier = tier.get_earlier(&object.key, &object.etag, ByteRange::new(object.offset, len));
+                    earlier.boxed().await?.ok_or(lost)
+                }
                 read => read,
             }
         }

@@ -42,12 +42,14 @@ pub(super) fn metadata(file: &impl AsFd) -> io::Result<Metadata> {
 /// Fails unless `user` has all of `wanted` on an open file. `None` is the operator, and always passes.
 pub(super) fn may(file: &impl AsFd, user: Option<&TierUser>, wanted: u32) -> io::Result<()> {
     let Some(user) = user else { return Ok(()) };
-    if can_assume() {
+    // The kernel would not notice a group or an entry of an ACL that has fewer rights than others.
+    let anyone = Some(user).filter(|user| user.uid == TierUser::ANYONE);
+    if can_assume() && anyone.is_none() {
         // The kernel checks every other permission when it is used.
         return if wanted == READ | SEARCH { readable(file).map(drop) } else { Ok(()) };
     }
     let meta = metadata(file)?;
-    if allowed(&meta, copy_mode(file, &meta, None)?, user, wanted) {
+    if allowed(&meta, copy_mode(file, &meta, anyone)?, user, wanted) {
         return Ok(());
     }
     let what = match wanted {

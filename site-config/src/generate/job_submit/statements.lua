@@ -110,10 +110,22 @@ function add.scratch(all, at, _, said)
 end
 
 add["in"] = function(all, at, arguments, said)
-   for _, key in ipairs({ "include", "exclude", "ready", "mode" }) do
-      if said[key] and starts_with(arguments[1].value, "snapshot://") then
-         refuse(said[key].at, "E-DIR-KEY", "'" .. key .. "=' does not apply to a snapshot, which is read in place",
-            "remove it; a longer path selects a part of the snapshot")
+   local version = said.version and said.version.value or "latest"
+   local is_id = #version >= 6 and #version <= 32 and version:find("^[0-9a-f]+$")
+   if not is_id and version ~= "latest" and version ~= "pin" then
+      refuse(said.version.value_at, "E-DIR-VALUE", "'" .. version .. "' is not a version",
+         "write latest, pin, or at least 6 characters of an id that 'forebay job status' shows")
+   end
+   local what, keys = "snapshot", {}
+   if is_absolute(arguments[1].value) then
+      what, keys = "directory", { "include", "exclude", "mode" }
+   elseif starts_with(arguments[1].value, "snapshot://") then
+      keys = is_id and { "version" } or { "include", "exclude", "ready", "mode" }
+   end
+   for _, key in ipairs(keys) do
+      if said[key] then
+         refuse(said[key].at, "E-DIR-KEY", "'" .. key .. "=' does not apply to a " .. what .. ", which is read in place",
+            "remove it; a longer path selects a part of the " .. what)
       end
    end
    local name = said.as and said.as.value or arguments[1].value:gsub("/$", ""):match("[^/]*$")
@@ -126,8 +138,14 @@ add["in"] = function(all, at, arguments, said)
    all.inputs[#all.inputs + 1] = name
 end
 
-function add.out(all, at, arguments, said)
-   local destination = arguments[2].value
+function add.out(all, at, arguments, said, words)
+   local path, destination = arguments[1].value, arguments[2].value
+   if is_absolute(path) and (words[1].value == "checkpoint" or said.every) then
+      refuse(at, "E-DIR-VALUE", "'" .. path .. "' is in no scratch directory, so it can be copied only after the job",
+         "name a scratch directory, as in work:results/")
+   elseif said.evict and said.evict.value == "yes" and not is_absolute(path) then
+      refuse(at, "E-DIR-KEY", "'evict=' applies only to an absolute path", "remove it")
+   end
    if contains(all.destinations, destination) then
       refuse(at, "E-DIR-DUPLICATE", "two outputs go to '" .. destination .. "'", "give each its own destination")
    end
@@ -135,7 +153,7 @@ function add.out(all, at, arguments, said)
       refuse(said.every.value_at, "E-DIR-VALUE", "interval '" .. said.every.value .. "' is zero", "write at least 1s")
    end
    all.destinations[#all.destinations + 1] = destination
-   all.paths[#all.paths + 1] = arguments[1]
+   if not is_absolute(path) then all.paths[#all.paths + 1] = arguments[1] end
 end
 
 local function is_count(word, most)
@@ -143,8 +161,8 @@ local function is_count(word, most)
    return number and number >= 1 and number <= most
 end
 
-function add.checkpoint(all, at, arguments, said)
-   add.out(all, at, arguments, said)
+function add.checkpoint(all, at, arguments, said, words)
+   add.out(all, at, arguments, said, words)
    if said.keep and not is_count(said.keep, 1000) then
       refuse(said.keep.value_at, "E-DIR-VALUE", "'" .. said.keep.value .. "' is not a number of generations",
          "write 1 to 1000")

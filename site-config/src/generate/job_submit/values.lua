@@ -80,9 +80,13 @@ local function check_bucket(at, rest)
    if key ~= "" then check_components(at, key) end
 end
 
+local function is_absolute(text)
+   return starts_with(text, "/") or starts_with(text, "%d/")
+end
+
 local function check_file(at, text, rest)
    local inner = rest:gsub("^/", "")
-   if not (starts_with(rest, "/") or starts_with(rest, "%d/")) or inner == "" then
+   if not is_absolute(rest) or inner == "" then
       refuse(at, "E-DIR-VALUE", "'" .. text .. "' is not an absolute path below '/'", URI_REMEDY)
    end
    check_components(at, inner)
@@ -102,6 +106,11 @@ end
 local function check_uri(at, text, is_source)
    check_template(at, text)
    check_length(at, text)
+   if is_absolute(text) then
+      check_components(at, (text:gsub("^/", "")))
+      if not is_source then refuse(at, "E-DIR-VALUE", "'" .. text .. "' is not a URI", URI_REMEDY) end
+      return
+   end
    local colon = text:find("://", 1, true)
    if not colon then
       if starts_with(text, "posix:") then
@@ -122,6 +131,7 @@ local function check_uri(at, text, is_source)
 end
 
 local function check_scratch_path(at, text)
+   if is_absolute(text) then return check_uri(at, text, true) end
    check_template(at, text)
    check_length(at, text)
    local scratch, path = text:match("^([^:]*):(.*)$")

@@ -6,11 +6,17 @@
 //!
 //! A pass ([`schedule`]) lets dependent jobs resolve their inputs ([`upstream`]), grants space and picks what to evict
 //! ([`space`], [`relief`]), starts the datasets' tasks ([`tasks`]), and drives the jobs whose datasets have changed.
+//!
+//! A path of the filesystem is a dataset that is read [`in_place`]. A [`Link`] shows a source's newest dataset at a path.
 
+mod in_place;
+mod link;
+mod link_requests;
 mod prefetch;
 mod record;
 mod refused;
 mod relief;
+mod relist;
 mod requests;
 mod schedule;
 mod space;
@@ -25,8 +31,10 @@ use forebay_types::{InodeId, Owner, TaskId, Uuid};
 use forebay_wire::tier::Donor;
 use forebay_wire::tier::Progress;
 
+pub use in_place::below;
+pub use link::{Change, Link, NO_PLACE, Readers, Show};
 pub use record::{Dataset, Entry, Prefetch, Residency, Source, Step};
-pub use requests::canonical_uri;
+pub use requests::{canonical_source, canonical_uri};
 pub use space::{Space, too_large};
 pub(crate) use upstream::{UPSTREAM, overlap};
 
@@ -40,6 +48,10 @@ pub enum Target {
     Dataset(Uuid),
     /// A prefetch.
     Prefetch(Uuid),
+    /// A link.
+    Link(Uuid),
+    /// The source of a dataset whose jobs wait.
+    Source(Uuid),
     /// The space of the hot tier.
     Space,
     /// The directory of datasets.
@@ -75,6 +87,10 @@ pub enum DatasetAction {
     Inventory,
     /// Probe a source as its user.
     Probe(Source),
+    /// List a link's source for as many readers as it allows, and create the link's directory if it is missing.
+    ListLink(Box<Link>),
+    /// Change a link's directory.
+    Show(Box<Show>),
     /// Start or join a task and poll it until it ends.
     Run {
         task: TaskId,
@@ -96,6 +112,10 @@ pub enum DatasetAnswer {
     Inventory(Vec<Uuid>),
     /// The result of a probe.
     Probed(Probed),
+    /// The result of listing a link's source, and the link's directory.
+    Linked(Probed, InodeId),
+    /// A link's directory has been changed.
+    Shown(Box<Show>),
     /// The task finished in this directory.
     Finished(InodeId, Progress),
     /// The eviction has moved all data to the warm drives.
@@ -118,6 +138,9 @@ pub enum DatasetInput {
 pub(crate) struct Catalog {
     datasets: BTreeMap<Uuid, Dataset>,
     prefetches: BTreeMap<Uuid, Prefetch>,
+    links: BTreeMap<Uuid, Link>,
+    link_state: link::LinkState,
+    listings: BTreeMap<Uuid, relist::Listing>,
     in_flight: BTreeSet<Target>,
     /// Datasets whose task has been told to stop.
     stopping: BTreeSet<Uuid>,
@@ -145,7 +168,20 @@ impl Catalog {
         for entry in entries {
             match entry {
                 Entry::Dataset(dataset) => drop(self.datasets.insert(dataset.id, dataset)),
-                Entry::Prefetch(prefetch) => drop(self.prefetches.insert(prefetch.source.id(), prefetch)),
+                Entry::Prefetch(mut prefetch) => {
+                    // Release 0.4.0 had one pin for each source.
+                    let stored = prefetch.id();
+                    prefetch.keep_version();
+                    if prefetch.id() != stored {
+                        self.unsaved.extend([stored, prefetch.id()].map(Target::Prefetch));
+                    }
+                    self.prefetches.insert(prefetch.id(), prefetch);
+                }
+                Entry::Link(mut link) => {
+                    let was_listing = link.is_requested || link.refresh_ms.is_some() || link.latest.is_none();
+                    link.list_at_ms = link.list_at_ms.or(was_listing.then_some(0));
+                    self.links.insert(link.id(), link);
+                }
             }
         }
         self.dirty = true;
@@ -202,6 +238,7 @@ impl Catalog {
     fn edit(&mut self, id: Uuid, change: impl FnOnce(&mut Dataset)) {
         if let Some(dataset) = self.datasets.get_mut(&id) {
             change(dataset);
+            self.link_state.has_news |= dataset.source.link.is_some();
             self.unsaved.insert(Target::Dataset(id));
             self.news.insert(id);
             self.dirty = true;
@@ -219,7 +256,8 @@ impl Catalog {
             let entry = match target {
                 Target::Dataset(id) => self.datasets.get(&id).cloned().map(Entry::Dataset),
                 Target::Prefetch(id) => self.prefetches.get(&id).cloned().map(Entry::Prefetch),
-                Target::Space | Target::Inventory => continue,
+                Target::Link(id) => self.links.get(&id).cloned().map(Entry::Link),
+                Target::Source(_) | Target::Space | Target::Inventory => continue,
             };
             let effect = entry.map_or(DatasetEffect::Forget(target), |entry| DatasetEffect::Store(Box::new(entry)));
             effects.push(Effect::Dataset(effect));

@@ -5,7 +5,7 @@ use forebay_control::stager::Problem;
 use forebay_types::{InodeId, Uuid};
 use serde::{Deserialize, Serialize};
 
-use super::Target;
+use super::{Link, Readers, Target};
 use crate::core::effect::Probed;
 use crate::core::ids::{Millis, dataset_id};
 
@@ -20,6 +20,9 @@ pub struct Source {
     pub include: Vec<String>,
     /// Globs of the files to exclude.
     pub exclude: Vec<String>,
+    /// The path of the link that shows it. Its versions are datasets of their own, because others may read them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<String>,
 }
 
 impl Source {
@@ -30,7 +33,13 @@ impl Source {
 
     /// Returns the id of the dataset that holds one version.
     pub fn version_id(&self, pin: &str) -> Uuid {
-        dataset_id(self.uid, &self.uri, &self.include, &self.exclude, pin)
+        let pin = self.link.as_ref().map_or_else(|| pin.to_owned(), |path| format!("{pin}\0{path}"));
+        dataset_id(self.uid, &self.uri, &self.include, &self.exclude, &pin)
+    }
+
+    /// Returns all of what is at the link's path, for the same user.
+    pub(super) fn linked_path(&self) -> Self {
+        Self { uid: self.uid, gid: self.gid, uri: self.link.clone().unwrap_or_default(), ..Self::default() }
     }
 }
 
@@ -52,7 +61,7 @@ pub enum Residency {
 /// The tasks that run on a dataset.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Step {
-    /// Create the files, without data.
+    /// Create the files, without data. Count and hold those that are read in place.
     Import,
     /// Bring the data to the hot tier.
     Recall,
@@ -60,6 +69,8 @@ pub enum Step {
     Evict,
     /// Remove the directory.
     Remove,
+    /// End the hold on files that are read in place.
+    Release,
 }
 
 /// One version of one selection of a source, for one user.
@@ -91,6 +102,15 @@ pub struct Dataset {
     /// Whether its eviction first tries to move the data there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub demotes: bool,
+    /// If it is read in place: whether its hold may exist. It does exist while the dataset is imported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_holding: bool,
+    /// If it is read in place in a link: the link's source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub linked_from: Option<String>,
+    /// Whether it stands for the hot data in a link's directory. Other paths have users' files, which stay hot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cache: bool,
     /// Bytes read from the cold tier by finished recalls.
     pub fetched_bytes: u64,
     /// The task that has been requested and has not ended. A restarted stager joins it.
@@ -126,13 +146,16 @@ impl Dataset {
             content: probed.as_ref().map_or(id, |probed| shared.version_id(&probed.pin)),
             source,
             has_data: probed.is_none(),
+            inode: probed.as_ref().and_then(|probed| probed.in_place),
             probed,
-            inode: None,
             imported: None,
             residency: Residency::Cold,
             hot_bytes: 0,
             is_warm: false,
             demotes: false,
+            is_holding: false,
+            linked_from: None,
+            is_cache: false,
             fetched_bytes: 0,
             running: None,
             round: 0,
@@ -149,13 +172,34 @@ impl Dataset {
     }
 
     /// Forgets what its directory contains, but not who staged it from where, so that its owner can still evict it.
-    pub(crate) fn into_unchecked(self) -> Self {
+    pub(crate) fn into_unchecked(mut self) -> Self {
+        // A restore leaves holds as they are.
+        if self.place().is_some() {
+            self.count_again();
+            return Self { round: self.round + 1, running: None, is_cache: false, ..self };
+        }
         Self { round: self.round + 1, used_ms: self.used_ms, ..Self::new(self.id, self.source, None, self.created_ms) }
     }
 
     /// Returns its size, which is 0 until it is imported.
     pub fn bytes(&self) -> u64 {
-        self.imported.map_or(0, |(_, bytes)| bytes)
+        self.size().1
+    }
+
+    /// Returns its files and bytes. In place they are those of the last count.
+    pub(super) fn size(&self) -> (u64, u64) {
+        let counted = self.probed.as_ref().filter(|probed| probed.in_place.is_some());
+        self.imported.or(counted.map(|probed| (probed.files, probed.bytes))).unwrap_or_default()
+    }
+
+    /// Returns who besides its user may read it.
+    pub fn readers(&self) -> Readers {
+        self.probed.as_ref().map_or(Readers::Owner, |probed| probed.readers)
+    }
+
+    /// Whether it has all its names, and keeps them.
+    pub(crate) fn has_names(&self) -> bool {
+        self.imported.is_some() && self.residency != Residency::Removing
     }
 
     /// Returns the problem that stops it until its user tries again.
@@ -191,6 +235,26 @@ pub struct Prefetch {
     pub admitted: bool,
     /// Why the source cannot be listed or kept.
     pub problem: Option<Problem>,
+    /// The version that a pin belongs to, once it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<Uuid>,
+}
+
+impl Prefetch {
+    /// Returns a pin of whichever version the source has when it is listed at `now`.
+    pub(super) fn new(source: Source, now: Millis) -> Self {
+        let (until_ms, refresh_ms, dataset, problem, version) = Default::default();
+        Self { source, until_ms, refresh_ms, list_at_ms: Some(now), dataset, admitted: false, problem, version }
+    }
+
+    pub(super) fn id(&self) -> Uuid {
+        self.version.unwrap_or_else(|| self.source.id())
+    }
+
+    /// Ties a user's pin to the version that was found for it.
+    pub(super) fn keep_version(&mut self) {
+        self.version = self.dataset.or(self.version).filter(|_| self.until_ms.is_none() && self.refresh_ms.is_none());
+    }
 }
 
 /// An entry of the journal that belongs to no job.
@@ -201,6 +265,8 @@ pub enum Entry {
     Dataset(Dataset),
     /// A prefetch.
     Prefetch(Prefetch),
+    /// A link.
+    Link(Link),
 }
 
 impl Entry {
@@ -208,7 +274,8 @@ impl Entry {
     pub fn target(&self) -> Target {
         match self {
             Self::Dataset(dataset) => Target::Dataset(dataset.id),
-            Self::Prefetch(prefetch) => Target::Prefetch(prefetch.source.id()),
+            Self::Prefetch(prefetch) => Target::Prefetch(prefetch.id()),
+            Self::Link(link) => Target::Link(link.id()),
         }
     }
 }

@@ -54,7 +54,7 @@ impl Core {
                 && !record.options.burst_buffer
                 && (is_idle || (urgency(first), count(record)) > (urgency(record), count(first) + 1))
         };
-        let has_data = |id| self.catalog.get(id).is_some_and(|dataset| dataset.hot_bytes > 0);
+        let has_data = |id| self.catalog.get(id).is_some_and(|it| it.hot_bytes > 0 && it.place().is_none());
         let can_yield = |record: &&Record| {
             let idle = match record.stage {
                 Stage::Staging if !record.has_space() => true,

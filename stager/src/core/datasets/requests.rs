@@ -1,9 +1,11 @@
 //! The requests of `forebay dataset`. Users see and change only their own datasets, and root all.
 
+use std::cmp::Reverse;
+
 use forebay_control::dataset::{DatasetReply, DatasetRequest, DatasetState, DatasetStatus};
 use forebay_control::node::FaultClass;
 use forebay_control::stager::{Problem, Refusal};
-use forebay_directive::{Substitutions, Uri};
+use forebay_directive::{Substitutions, Uri, ValueError};
 use forebay_types::Uuid;
 
 use super::schedule::Demands;
@@ -18,7 +20,7 @@ const PATTERNS_MAX_BYTES: usize = 16 << 10;
 /// Minimum length of an abbreviated dataset id.
 const ID_MIN_CHARS: usize = 6;
 
-fn refusal(exit_code: u8, code: &str, text: String) -> Refusal {
+pub(super) fn refusal(exit_code: u8, code: &str, text: String) -> Refusal {
     Refusal { exit_code, code: code.into(), text }
 }
 
@@ -29,9 +31,28 @@ fn is_named(target: &str, id: Option<Uuid>, source: &Source) -> bool {
 
 /// Checks a URI by the rules of an `in` line and returns it in the form that jobs use. `%` is an ordinary character.
 pub fn canonical_uri(uri: &str) -> Result<String, String> {
+    canonical(uri, Uri::parse)
+}
+
+/// [`canonical_uri`] that also takes a path.
+pub fn canonical_source(source: &str) -> Result<String, String> {
+    canonical(source, if source.starts_with('/') { Uri::parse_source } else { Uri::parse })
+}
+
+pub(super) fn check_patterns(source: &Source) -> Result<(), Refusal> {
+    match source.include.iter().chain(&source.exclude).map(|glob| glob.len() + 1).sum::<usize>() {
+        1.. if source.uri.starts_with('/') => {
+            Err(refusal(2, "E-DIR-KEY", format!("{} is read in place; remove the patterns", source.uri)))
+        }
+        ..=PATTERNS_MAX_BYTES => Ok(()),
+        _ => Err(refusal(2, "E-DIR-LIMIT", format!("the patterns exceed {PATTERNS_MAX_BYTES} bytes; use fewer"))),
+    }
+}
+
+fn canonical(uri: &str, parse: fn(&str) -> Result<Uri, ValueError>) -> Result<String, String> {
     let (user, job_name, work_dir) = Default::default();
     let with = Substitutions { job: 0, array_job: None, array_task: None, user, job_name, work_dir };
-    let parsed = Uri::parse(&uri.replace('%', "%%")).map_err(|error| error.to_string())?;
+    let parsed = parse(&uri.replace('%', "%%")).map_err(|error| error.to_string())?;
     Ok(parsed.resolve(&with).map_err(|error| error.to_string())?.to_string())
 }
 
@@ -47,9 +68,9 @@ impl Core {
             DatasetRequest::List { target } => Ok(target),
             DatasetRequest::Prefetch { uri, include, exclude, keep_s } => {
                 let until_ms = now.saturating_add(keep_s.max(1).saturating_mul(1000));
-                self.prefetch(now, Source { uid, gid, uri, include, exclude }, Some(until_ms)).map(Some)
+                self.prefetch(now, Source { uid, gid, uri, include, exclude, link: None }, Some(until_ms)).map(Some)
             }
-            DatasetRequest::Pin { target } if target.contains("://") => {
+            DatasetRequest::Pin { target } if target.contains("://") || target.starts_with('/') => {
                 self.prefetch(now, Source { uid, gid, uri: target, ..Source::default() }, None).map(Some)
             }
             DatasetRequest::Pin { target } => self.pin(uid, &target).map(|()| Some(target)),
@@ -58,31 +79,29 @@ impl Core {
                 self.unpin(uid, &target).map(|()| Some(target))
             }
             DatasetRequest::Evict { target, remove } => self.evict(now, uid, &target, remove).map(|()| Some(target)),
+            DatasetRequest::Link { uri, path, include, exclude, refresh_s } => {
+                self.link(now, Source { uid, gid, uri, include, exclude, link: Some(path) }, refresh_s).map(Some)
+            }
+            DatasetRequest::Refresh { path } => self.refresh_link(now, uid, &path).map(|()| Some(path)),
+            DatasetRequest::Unlink { path } => self.unlink(uid, &path).map(|()| Some(path)),
         }
     }
 
     fn prefetch(&mut self, now: Millis, mut source: Source, until_ms: Option<Millis>) -> Result<String, Refusal> {
-        source.uri = canonical_uri(&source.uri).map_err(|reason| refusal(2, "E-DIR-VALUE", reason))?;
-        if source.include.iter().chain(&source.exclude).map(|glob| glob.len() + 1).sum::<usize>() > PATTERNS_MAX_BYTES {
-            return Err(refusal(
-                2,
-                "E-DIR-LIMIT",
-                format!("the patterns exceed {PATTERNS_MAX_BYTES} bytes; use fewer"),
-            ));
-        }
+        source.uri = canonical_source(&source.uri).map_err(|reason| refusal(2, "E-DIR-VALUE", reason))?;
+        check_patterns(&source)?;
         let (uri, known) = (source.uri.clone(), self.catalog.prefetches.get(&source.id()));
         // A repeated prefetch never shortens the time, and leaves a pin pinned.
         let live = known.filter(|known| known.dataset.is_some() || known.list_at_ms.is_some());
         let until_ms = live.map_or(until_ms, |known| Some(known.until_ms?.max(until_ms?)));
         let refresh_ms = known.and_then(|known| known.refresh_ms);
-        let list_at_ms = Some(now);
-        self.add(Prefetch { source, until_ms, refresh_ms, list_at_ms, dataset: None, admitted: false, problem: None })?;
+        self.add(Prefetch { until_ms, refresh_ms, ..Prefetch::new(source, now) })?;
         Ok(uri)
     }
 
     fn add(&mut self, prefetch: Prefetch) -> Result<(), Refusal> {
-        let source = &prefetch.source;
-        let others = self.catalog.prefetches.values().filter(|o| o.source.uid == source.uid && o.source != *source);
+        let (id, uid) = (prefetch.id(), prefetch.source.uid);
+        let others = self.catalog.prefetches.iter().filter(|(key, other)| other.source.uid == uid && **key != id);
         if others.count() >= PREFETCHES_PER_USER {
             let text = format!("you have {PREFETCHES_PER_USER} prefetches and pins; end some: forebay dataset unpin");
             return Err(refusal(4, "E-IN-QUOTA", text));
@@ -113,19 +132,8 @@ impl Core {
                     format!("the version of {id} is unknown; pin it by its URI"),
                 ));
             };
-            let source = dataset.source.clone();
-            if self.catalog.prefetches.get(&source.id()).is_none_or(|known| known.refresh_ms.is_none()) {
-                let (until_ms, refresh_ms, list_at_ms, problem) = (None, None, None, None);
-                self.add(Prefetch {
-                    source,
-                    until_ms,
-                    refresh_ms,
-                    list_at_ms,
-                    dataset: Some(id),
-                    admitted: false,
-                    problem,
-                })?;
-            }
+            let pin = Prefetch::new(dataset.source.clone(), 0);
+            self.add(Prefetch { list_at_ms: None, dataset: Some(id), version: Some(id), ..pin })?;
         }
         Ok(())
     }
@@ -133,11 +141,11 @@ impl Core {
     fn unpin(&mut self, uid: u32, target: &str) -> Result<(), Refusal> {
         let is_meant = |p: &&Prefetch| (uid == 0 || uid == p.source.uid) && is_named(target, p.dataset, &p.source);
         let meant: Vec<&Prefetch> = self.catalog.prefetches.values().filter(is_meant).collect();
-        if meant.iter().any(|prefetch| prefetch.refresh_ms.is_some()) {
+        if !meant.is_empty() && meant.iter().all(|prefetch| prefetch.refresh_ms.is_some()) {
             let text = format!("{target} is a [[prestage]] entry; remove it from site.toml and restart the stager");
             return Err(refusal(2, "E-DATASET-BUSY", text));
         }
-        for id in meant.iter().map(|prefetch| prefetch.source.id()).collect::<Vec<_>>() {
+        for id in meant.iter().filter(|it| it.refresh_ms.is_none()).map(|it| it.id()).collect::<Vec<_>>() {
             self.catalog.end_prefetch(id);
         }
         Ok(())
@@ -146,8 +154,13 @@ impl Core {
     fn evict(&mut self, now: Millis, uid: u32, target: &str, remove: bool) -> Result<(), Refusal> {
         let (ids, demands) = (self.named(uid, target)?, self.demands(now));
         for id in &ids {
+            let is_pinned = self.catalog.prefetches.values().any(|it| it.dataset == Some(*id) && it.until_ms.is_none());
             let remedy = match demands.get(id) {
+                _ if self.catalog.get(*id).is_some_and(|dataset| !dataset.is_spare()) => {
+                    "it is a path of the filesystem; unpin it, and use forebay fs evict".to_owned()
+                }
                 Some(demand) if !demand.jobs.is_empty() => format!("job {} uses it; wait for it", demand.jobs[0].job),
+                Some(demand) if demand.protected && !is_pinned => "its link is about to show it; wait".to_owned(),
                 Some(demand) if demand.protected => format!("it is pinned; first run: forebay dataset unpin {id}"),
                 _ => continue,
             };
@@ -156,7 +169,8 @@ impl Core {
         self.unpin(uid, target)?;
         for id in ids {
             // A recall in flight must stop first, which the next pass requests.
-            self.catalog.displace(id, remove);
+            let is_linked = self.catalog.get(id).is_some_and(|dataset| dataset.is_cache);
+            self.catalog.displace(id, remove && !is_linked);
             self.catalog.edit(id, |dataset| (dataset.retry_at_ms, dataset.evict_problem) = (0, None));
         }
         Ok(())
@@ -177,15 +191,22 @@ impl Core {
             let state = if has_failed { DatasetState::Failed } else { DatasetState::Listing };
             status(now, &prefetch.source, state, Some(prefetch))
         }));
-        datasets.sort_by(|a, b| (&a.uri, a.uid).cmp(&(&b.uri, b.uid)));
+        datasets.sort_by(|a, b| (&a.uri, a.uid, Reverse(a.created_s)).cmp(&(&b.uri, b.uid, Reverse(b.created_s))));
         let space = catalog.ledger.space.unwrap_or_default();
-        let reserved_bytes = catalog.ledger.reserved_bytes;
-        DatasetReply { datasets, capacity_bytes: space.total_bytes, used_bytes: space.used_bytes(), reserved_bytes }
+        let (reserved_bytes, links) = (catalog.ledger.reserved_bytes, catalog.list_links(uid, target));
+        DatasetReply {
+            datasets,
+            links,
+            capacity_bytes: space.total_bytes,
+            used_bytes: space.used_bytes(),
+            reserved_bytes,
+        }
     }
 
     fn dataset_status(&self, now: Millis, dataset: &Dataset, demands: &Demands) -> DatasetStatus {
         let (catalog, demand) = (&self.catalog, demands.get(&dataset.id));
-        let prefetch = catalog.prefetches.get(&dataset.source.id()).filter(|p| p.dataset == Some(dataset.id));
+        let mut requests = [dataset.id, dataset.source.id()].into_iter().filter_map(|id| catalog.prefetches.get(&id));
+        let prefetch = requests.find(|prefetch| prefetch.dataset == Some(dataset.id));
         let is_wanted = demand.is_some_and(|demand| demand.import);
         let state = match dataset.residency {
             Residency::Evicting | Residency::Removing => DatasetState::Evicting,
@@ -196,12 +217,15 @@ impl Core {
             Residency::Hot => DatasetState::Hot,
             Residency::Filling => DatasetState::Staging,
             Residency::Cold if is_wanted => DatasetState::Waiting,
+            Residency::Cold if dataset.is_cache && dataset.hot_bytes >= dataset.bytes().max(1) => DatasetState::Hot,
             Residency::Cold => DatasetState::Cold,
         };
         let base = status(now, &dataset.source, state, prefetch);
         DatasetStatus {
             id: dataset.id.to_string(),
-            files: dataset.imported.map_or(0, |(files, _)| files),
+            created_s: Some(dataset.created_ms / 1000),
+            used_s: Some(dataset.used_ms / 1000),
+            files: dataset.size().0,
             bytes: dataset.bytes(),
             hot_bytes: catalog.hot_bytes(dataset),
             fetched_bytes: dataset.fetched_bytes,
@@ -219,7 +243,7 @@ impl Core {
 }
 
 /// Rewords a remedy that was written for a job's directive, for the user of `forebay dataset`.
-fn for_command(problem: &Problem) -> Problem {
+pub(super) fn for_command(problem: &Problem) -> Problem {
     let remedy = problem.remedy.replace("the directive", "the URL").replace("exclude=", "--exclude");
     let remedy =
         remedy.replace("include=, capacity= or ready=none", "--include").replace("source or destination", "source");
@@ -232,7 +256,10 @@ fn status(now: Millis, source: &Source, state: DatasetState, prefetch: Option<&P
         uri: source.uri.clone(),
         include: source.include.clone(),
         exclude: source.exclude.clone(),
+        link: source.link.clone(),
         uid: source.uid,
+        created_s: None,
+        used_s: None,
         state,
         files: 0,
         bytes: 0,

@@ -11,6 +11,7 @@ use forebay_wire::tier::{Progress, TaskState};
 use super::schedule::{Demand, Demands};
 use super::{
     Catalog, Dataset, DatasetAction, DatasetAnswer, DatasetEffect, DatasetInput, Residency, Source, Step, Target,
+    overlap,
 };
 use crate::core::Core;
 use crate::core::effect::{Effect, Probed, Slot};
@@ -23,22 +24,36 @@ const EVICTIONS_AT_ONCE: usize = 8;
 const DONORS_MAX: usize = 4;
 
 impl Dataset {
-    /// Notes a new job or prefetch, whose probe found this version.
-    pub(super) fn begin_use(&mut self, now: Millis, probed: Option<&Probed>) {
-        (self.used_ms, self.listed_ms, self.uses) = (now, now, self.uses.saturating_add(1));
+    /// Notes a new job or prefetch.
+    pub(super) fn begin_use(&mut self, now: Millis) {
+        (self.used_ms, self.uses) = (now, self.uses.saturating_add(1));
+        self.try_again();
+    }
+
+    /// Notes that a probe has found this version.
+    pub(super) fn note_listed(&mut self, now: Millis, probed: Option<&Probed>) {
+        self.listed_ms = now;
+        self.try_again();
+        // The tier may have been attached again, with another id. The probe of a path counts no files.
+        if let (Some(known), Some(probed)) = (&mut self.probed, probed) {
+            let (files, bytes) =
+                if probed.in_place.is_some() { (known.files, known.bytes) } else { (probed.files, probed.bytes) };
+            *known = Probed { files, bytes, ..probed.clone() };
+        }
+    }
+
+    fn try_again(&mut self) {
         if self.refusal().is_some() || self.evict_problem.is_some() {
             (self.problem, self.evict_problem, self.tries, self.retry_at_ms) = (None, None, 0, 0);
-        }
-        // The tier may have been attached again, with another id.
-        if let (Some(known), Some(probed)) = (&mut self.probed, probed) {
-            known.clone_from(probed);
         }
     }
 
     /// Returns the task that the dataset needs next.
     fn next_step(&self, demand: Option<&Demand>) -> Option<Step> {
         let wanted = |wants: fn(&Demand) -> bool| demand.is_some_and(wants) && self.refusal().is_none();
+        let is_needed = demand.is_some_and(|demand| demand.protected || demand.import) && !self.is_leaving();
         match self.residency {
+            _ if self.is_holding && !is_needed => Some(Step::Release),
             Residency::Evicting => Some(Step::Evict),
             Residency::Removing => Some(Step::Remove),
             _ if self.imported.is_none() => wanted(|demand| demand.import).then_some(Step::Import),
@@ -74,7 +89,12 @@ impl Catalog {
                 }
                 (None, Some(_)) if now < retry_at_ms => self.wake_at(retry_at_ms),
                 (None, Some(Step::Recall)) => recalls.push(id),
-                (None, Some(Step::Import)) => self.start(id, Step::Import, effects),
+                (None, Some(step @ (Step::Import | Step::Release))) => self.start(id, step, effects),
+                (None, None) if dataset.place().is_some() && demand.is_none() => {
+                    if !dataset.is_cache {
+                        self.forget_place(id);
+                    }
+                }
                 (None, Some(step)) if evictions < EVICTIONS_AT_ONCE => {
                     evictions += 1;
                     self.start(id, step, effects);
@@ -118,7 +138,13 @@ impl Catalog {
     }
 
     fn start(&mut self, id: Uuid, step: Step, effects: &mut Vec<Effect>) {
-        self.edit(id, |dataset| dataset.running = Some(step));
+        self.edit(id, |dataset| {
+            dataset.running = Some(step);
+            dataset.is_holding |= step == Step::Import && dataset.place().is_some();
+            if step == Step::Release {
+                dataset.count_again();
+            }
+        });
         let dataset = Box::new(self.datasets[&id].clone());
         let donors = if step == Step::Recall { self.donors(&dataset) } else { Vec::new() };
         let task = dataset_task_id(id, dataset.created_ms, dataset.round, step as u8);
@@ -128,14 +154,17 @@ impl Catalog {
     /// Returns the datasets with hot data whose source overlaps this one's, the most similar first.
     fn donors(&self, dataset: &Dataset) -> Vec<Donor> {
         let has_data = |other: &&Dataset| other.id != dataset.id && other.has_data && !other.is_leaving();
-        let overlaps = |other: &&Dataset| super::upstream::overlap(&other.source.uri, &dataset.source.uri);
+        let uri = dataset.linked_from.as_ref().unwrap_or(&dataset.source.uri);
+        let overlaps = |other: &&Dataset| other.place().is_none() && overlap(&other.source.uri, uri);
         let mut donors: Vec<&Dataset> = self.datasets.values().filter(has_data).filter(overlaps).collect();
         donors.sort_by_key(|other| {
             let differs = (other.content != dataset.content, other.family != dataset.family);
             (other.residency != Residency::Hot, differs, std::cmp::Reverse(other.listed_ms))
         });
         let donor = |other: &Dataset| Some(Donor { root: other.inode?, prefix: other.probed.as_ref()?.prefix.clone() });
-        donors.into_iter().filter_map(donor).take(DONORS_MAX).collect()
+        let links = self.links.values().filter(|link| overlap(&link.source.uri, uri) && !dataset.overlaps(link.path()));
+        let links = links.filter_map(|link| Some(Donor { root: link.dir?, prefix: link.prefix.clone() }));
+        links.take(DONORS_MAX).chain(donors.into_iter().filter_map(donor).take(DONORS_MAX)).collect()
     }
 
     fn take_progress(&mut self, id: Uuid, progress: Progress) {
@@ -161,9 +190,13 @@ impl Catalog {
             self.datasets.remove(&id);
             return;
         }
+        if let (Step::Import, DatasetAnswer::Finished(_, count)) = (step, &answer) {
+            self.counted(now, id, count);
+        }
         self.edit(id, |dataset| {
             (dataset.round, dataset.tries, dataset.problem) = (dataset.round + 1, 0, None);
             match (step, answer) {
+                (Step::Release, _) => dataset.is_holding = false,
                 (Step::Import, DatasetAnswer::Finished(inode, done)) => {
                     (dataset.inode, dataset.imported) = (Some(inode), Some((done.files, done.bytes)));
                 }
@@ -239,6 +272,8 @@ impl Core {
             (Target::Dataset(id), answer) => self.task_ended(now, id, answer, effects),
             (Target::Prefetch(id), Ok(DatasetAnswer::Probed(probed))) => catalog.listed(now, id, Ok(probed)),
             (Target::Prefetch(id), Err(problem)) => catalog.listed(now, id, Err(problem)),
+            (Target::Link(id), answer) => catalog.link_answered(now, id, answer),
+            (Target::Source(id), answer) => catalog.relisted(now, id, answer.ok()),
             (_, Ok(DatasetAnswer::Space(space, scratch, quotas))) => catalog.ledger.measured(space, scratch, quotas),
             (_, Ok(DatasetAnswer::Inventory(found))) => catalog.adopt(now, found),
             _ => {}

@@ -29,6 +29,12 @@ pub struct StageInRecord {
     /// The failure for which `on_error=cancel` has cancelled the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cancelled_for: Option<Problem>,
+    /// Whether the job is being held because a source has changed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_outdated: bool,
+    /// How often it has been staged again for that reason.
+    #[serde(default)]
+    pub restages: u32,
 }
 
 /// The jobs whose outputs it may need.

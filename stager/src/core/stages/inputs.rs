@@ -1,5 +1,6 @@
 //! A job's side of its datasets: probes, holds, readiness and progress. The tasks belong to [`crate::core::datasets`].
 
+use forebay_control::stager::Problem;
 use forebay_wire::tier::{LeftOut, LeftOutReason, Progress, TaskState};
 
 use crate::core::Core;
@@ -12,11 +13,15 @@ use crate::core::record::{Record, Stage};
 use crate::core::stages::plan::user_problem;
 use crate::core::user::status::totals;
 
+/// The codes of an object that its source no longer has.
+const GONE: [&str; 2] = ["E-IN-404", "E-IN-CHANGED"];
+
 impl Record {
     /// Returns the key under which the tasks of an array share the probe of an input. A retry probes the source again.
     fn shared_probe_key(&self, index: usize) -> Option<(ArrayKey, String)> {
         let array = self.seen.array_key().filter(|_| self.round == 0 && !self.upstream.follows_task)?;
-        let input = self.inputs.get(index)?;
+        // A path may be replaced while the array runs, and its probe costs little.
+        let input = self.inputs.get(index).filter(|input| !input.is_path())?;
         Some((array, format!("{:?}", (&input.uri, &input.include, &input.exclude))))
     }
 }
@@ -102,8 +107,12 @@ impl Reconciler<'_> {
                 .map_or(0, |probed| probed.files + LeftOut::count_of(&probed.left_out, LeftOutReason::Excluded));
             let text = format!("include= and exclude= select none of the {files} files of {}", input.uri);
             Some(user_problem("E-IN-EMPTY", text, "patterns are relative to the source, and a directory is 'train/'"))
+        } else if input.is_earlier && input.imported.is_none() {
+            Some(input.lacks_version("its directory has been removed"))
         } else {
-            dataset.refusal().filter(|_| !is_staged).cloned()
+            let is_gone = |problem: &Problem| input.wanted.is_some() && GONE.contains(&problem.code.as_str());
+            let refusal = dataset.refusal().filter(|_| !is_staged);
+            refusal.map(|problem| if is_gone(problem) { input.lacks_version(&problem.text) } else { problem.clone() })
         };
         let is_held = input.inode.is_some();
         if is_staged || dataset.problem.is_none() || refusal.is_some() {

@@ -125,6 +125,9 @@ impl Reconciler<'_> {
         if self.record.space.pushback == Pushback::Holding {
             if self.record.stage != Stage::Ready {
                 (self.record.space.pushback, self.record.hold.wanted) = (Pushback::Never, false);
+                self.record.stage_in.is_outdated = false;
+            } else if self.record.seen.held && !self.record.hold.wanted && self.record.stage_in.is_outdated {
+                self.outdate();
             } else if self.record.seen.held && !self.record.hold.wanted {
                 self.give_way();
                 let record = &mut *self.record;

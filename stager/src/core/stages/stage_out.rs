@@ -86,7 +86,13 @@ impl OutputRecord {
             redirected_from: None,
             copy: None,
             checkpoint: None,
+            evicted: None,
         }
+    }
+
+    /// Returns its path as a directive names it.
+    pub(in crate::core) fn shown_path(&self) -> String {
+        if self.scratch.is_empty() { self.path.clone() } else { format!("{}:{}", self.scratch, self.path) }
     }
 }
 
@@ -240,7 +246,7 @@ impl Reconciler<'_> {
         let hint = if output.path.contains(['*', '?', '[']) { " (wildcards are not expanded)" } else { "" };
         let has_patterns = !(output.include.is_empty() && output.exclude.is_empty());
         let or_empty = if has_patterns { ", or include= and exclude= select none of its files" } else { "" };
-        let text = format!("{}:{} does not exist{hint}{or_empty}", output.scratch, output.path);
+        let text = format!("{} does not exist{hint}{or_empty}", output.shown_path());
         let step =
             if has_patterns { "give the results names that are selected" } else { "move the results to that path" };
         let remedy = format!("{step} while the scratch is kept, then: forebay job retry {job}");

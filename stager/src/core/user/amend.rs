@@ -30,7 +30,7 @@ impl Record {
     /// Returns the index of the output to redirect, and its new destination.
     fn redirection(&self, output: Option<&str>, destination: &str) -> Result<(usize, String), Refusal> {
         let job = self.key.job;
-        let path = |index: usize| format!("{}:{}", self.outputs[index].scratch, self.outputs[index].path);
+        let path = |index: usize| self.outputs[index].shown_path();
         let is_open = |index: &usize| match self.before_ready() {
             true => self.outputs[*index].copy.is_none() && (output.is_some() || self.outputs[*index].probed.is_none()),
             false => self.is_undelivered(*index),

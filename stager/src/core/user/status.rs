@@ -62,6 +62,7 @@ fn input_status(record: &Record, live: &VolatileState, index: usize) -> InputSta
         ready_bytes,
         left_out,
         snapshot,
+        version: input.version(),
         problem: input.skipped.clone(),
     }
 }
@@ -75,7 +76,7 @@ pub(in crate::core) fn output_status(record: &Record, live: &VolatileState, inde
     let (done_files, done_bytes) = output.committed.unwrap_or(done);
     let committed = output.state == OutputState::Committed || output.keeps_generation();
     OutputStatus {
-        path: format!("{}:{}", output.scratch, output.path),
+        path: output.shown_path(),
         uri: output.uri.clone(),
         files,
         bytes,
@@ -260,6 +261,8 @@ fn text(record: &Record, report: &JobReport) -> String {
             short_size(input.bytes)
         ));
         lines.extend(input.problem.iter().map(|problem| format!("      SKIPPED {} {}", problem.code, problem.text)));
+        let version = input.version.iter().filter(|_| input.snapshot.is_none());
+        lines.extend(version.map(|version| format!("      version {version} of {}", input.uri)));
         lines.extend(input.snapshot.iter().map(|snapshot| format!("      {}", snapshot_line(snapshot))));
         lines.extend(input.left_out.iter().map(|entries| format!("      {entries}")));
     }

@@ -19,6 +19,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::core::OutputFiles;
 use crate::forebay_fs::ROOT;
+use crate::forebay_fs::in_place::need_read;
 use crate::forebay_fs::rest::{QUIET, being_written, evidence, is_abandoned, is_cut};
 
 /// Entries that are cloned concurrently.
@@ -234,7 +235,7 @@ impl<'a> Cloner<'a> {
                 self.sources.lock().unwrap_or_else(PoisonError::into_inner).push(attr.ino);
             }
             if attr.kind == FileKind::Directory && is_entered {
-                self.need_read(attr.ino).await?;
+                need_read(self.fs, &self.user, attr.ino).await?;
             }
             self.entry(attr, (to, &name), &shown(&trail), is_taken).await.map(|()| attr.kind)
         };
@@ -300,17 +301,9 @@ impl<'a> Cloner<'a> {
             .await
     }
 
-    /// The shard applies the mode and the ACL before it looks for a `user.*` attribute.
-    async fn need_read(&self, ino: InodeId) -> Result<(), ClientError> {
-        match self.fs.getxattr(&self.user, ino, b"user.forebay").await {
-            Err(ClientError::Posix(Errno::NoData)) => Ok(()),
-            found => found.map(drop),
-        }
-    }
-
     async fn file(&self, mut from: Attr, (dir, name): (InodeId, &[u8]), shown: &str) -> Result<(), ClientError> {
         if from.uid != self.user.uid || from.mode & 0o400 == 0 {
-            self.need_read(from.ino).await?;
+            need_read(self.fs, &self.user, from.ino).await?;
         }
         let (uid, gid) = (self.user.uid, from.gid);
         for tries in 1..=TRIES {

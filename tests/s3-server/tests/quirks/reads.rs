@@ -158,3 +158,42 @@ async fn requests_avoid_an_endpoint_until_it_is_healthy_again() {
     mock.quirk(|request, bucket| bucket.answer(&request));
     until("the endpoint is used again", async || heads_at(0).await > 0).await;
 }
+
+#[tokio::test]
+async fn a_replaced_object_is_read_from_the_buckets_versions() {
+    let mock = Mock::start(1);
+    mock.put("a b", "old");
+    let tier = open(&mock);
+    let old = list(&tier, "").await.unwrap().remove(0);
+    let kept = mock.state().bucket.objects["a b"].clone();
+    mock.put("a b", "new");
+    let earlier = || tier.get_earlier("a b", &old.etag, ByteRange::new(1, 2));
+    assert_eq!(earlier().await.unwrap(), None, "this bucket keeps no versions");
+    for honours_version in [true, false] {
+        let (kept, etag) = (kept.clone(), old.etag.clone());
+        mock.quirk(move |request, bucket| {
+            let version = |key: &str, id: &str, etag: &str| {
+                format!("<Version><Key>{key}</Key><VersionId>{id}</VersionId><ETag>{etag}</ETag></Version>")
+            };
+            let page = match request.query.get("version-id-marker") {
+                None => {
+                    version("a b", "2", "e9")
+                        + "<NextKeyMarker>a b</NextKeyMarker><NextVersionIdMarker>2</NextVersionIdMarker>"
+                }
+                Some(_) => version("a bc", "7", &etag) + &version("a b", "1", &etag),
+            };
+            match request.query.get("versionId").map(String::as_str) {
+                Some("1") if honours_version => {
+                    let mut then = forebay_s3_server::Bucket::default();
+                    then.objects.insert("a b".into(), kept.clone());
+                    then.answer(&request)
+                }
+                None if request.query.contains_key("versions") => {
+                    forebay_s3_server::ok(format!("<ListVersionsResult>{page}</ListVersionsResult>"))
+                }
+                _ => bucket.answer(&request),
+            }
+        });
+        assert_eq!(earlier().await.unwrap(), honours_version.then(|| "ld".into()));
+    }
+}

@@ -58,6 +58,34 @@ with lmdb.open("db").begin(write=True) as db: db.put(b"key", b"value")'"#;
     run("lmdb", ("job.sh", job), fill, r#"j=$(submit alice <job.sh); completes $j; same "$(<$j.log)" value"#);
 }
 
+/// Spark's tasks write below `_temporary`, and its commit renames their files into place.
+const SPARK: &str = r#"
+cat >run.py <<'END'
+import sys
+from pyspark.sql import SparkSession
+spark = SparkSession.builder.master("local[2]").config("spark.ui.enabled", "false").getOrCreate()
+step, source, target = sys.argv[1:]
+if step == "make":
+    spark.range(100_000).selectExpr("id", "id % 5 as day").write.partitionBy("day").parquet(target)
+else:
+    for factor in 1, 2:
+        doubled = spark.read.parquet(source).selectExpr(f"id * {factor} as id", "day")
+        doubled.write.mode("overwrite").partitionBy("day").parquet(target)
+    print("result", *spark.read.parquet(target).selectExpr("count(*)", "sum(id)").first())
+END
+export SPARK_LOCAL_IP=127.0.0.1; P=$M/spark; install -d -o alice $P
+delivers $(submit alice --forebay="out $P/made $U/table/" <<<"python3 run.py make - $P/made"); test -e table/_SUCCESS
+as_user alice forebay link $U/table/ $P/table
+j=$(submit alice --forebay="in $P/table; out $P/doubled $U/doubled/" <<<"python3 run.py double $P/table $P/doubled")
+delivers $j; says 'result 100000 9999900000$' cat $j.log
+same "$(ls doubled | grep -c ^day=)" 5; test -e doubled/_SUCCESS; test -z "$(find $P/made $P/doubled -name _temporary)"
+"#;
+
+#[test]
+fn long_spark_reads_a_link_and_commits_parquet() {
+    Workflows::start(&SiteSettings::default()).run("spark", &format!("{PREPARE}{SPARK}"));
+}
+
 /// The image has a C library, and the library path that `apptainer build` gives every image.
 const JOB_OUT_IN_APPTAINER: &str = r#"
 home=/run/lab/bin/apptainer; test -e $home || fail "run tests/run --long slurm, which installs Apptainer"
