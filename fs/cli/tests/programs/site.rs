@@ -136,7 +136,9 @@ fn doctor_names_a_remedy_for_every_missing_part() {
     let out = site(&["doctor", "--role", "controller", "--role", "node", "--json"], Some(&without_slurm(dir.path())));
     assert_eq!(out.status.code(), Some(1), "{out:?}");
     let report: serde_json::Value = serde_json::from_slice(&out.stdout).unwrap();
-    let findings = report["findings"].as_array().unwrap();
+    let mut findings = report["findings"].as_array().unwrap().clone();
+    // These depend on the machine that runs the test.
+    findings.retain(|finding| !matches!(finding["check"].as_str(), Some("machine" | "network" | "updatedb")));
     let checks: Vec<&str> = findings.iter().map(|finding| finding["check"].as_str().unwrap()).collect();
     assert_eq!(checks, ["controller", "hooks", "hooks", "key", "storage", "stager", "mount"]);
     assert!(findings.iter().all(|finding| finding["level"] == "failed" && finding["remedy"] != ""), "{report}");
