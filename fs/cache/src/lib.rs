@@ -44,7 +44,7 @@ pub use data::passthrough::{CopyJob, PassthroughCache};
 pub use data::read_around::{ReadAround, join, part, slices};
 pub use data::read_around_data::ReadAroundData;
 pub use data::read_cache::{CHECKED_BYTES, CacheHit, LEAST_BYTES, Place, ReadCacheIndex, ReadCacheLookup};
-pub use delegation::{Batch, BatchOutcome, DelegationCache, FreezeGuard, LocalResult, ServerFallback};
+pub use delegation::{Batch, BatchOutcome, DelegationCache, FreezeGuard, LocalResult, Purpose, ServerFallback};
 pub use leases::cache::{
     AttemptTracker, DropNumber, EntrySource, EvictionCandidate, Generations, LeaseCache, Listing, Target, Ticket,
     claims,

@@ -198,8 +198,16 @@ impl Filesystem {
 
     async fn unlink_in(&self, cred: &Cred, parent: InodeId, name: &[u8]) -> Result<(), ClientError> {
         let (change, began) = (self.shards.leases.change(parent, name), Instant::now());
-        let op = MutateOp::Unlink { parent, name: Bytes::copy_from_slice(name) };
+        let (op, delegations) =
+            (MutateOp::Unlink { parent, name: Bytes::copy_from_slice(name) }, &self.shards.leases.delegations);
+        let file = if self.files.dirty_bytes() > 0 { delegations.find(|it| it.find(parent, name)) } else { None };
         expect_done(self.shards.mutate(parent.shard(), cred, op).await?)?;
+        if let Some(ino) =
+            file.filter(|ino| delegations.find(|it| it.is_deleted(*ino)) && !self.shards.opens.is_open(*ino))
+        {
+            // Its write-back after close would have the log sent, only to find the file gone.
+            self.files.drop_dirty(ino);
+        }
         self.names.note_change(parent, began, None);
         change.becomes(None);
         Ok(())

@@ -63,7 +63,7 @@ impl Write {
 }
 
 impl Filesystem {
-    /// Writes data. It is durable after [`Self::fsync`] or, outside delegated directories, after the following close.
+    /// Writes data. It is durable after [`Self::fsync`] or, for a file outside the mirror, after the following close.
     /// Waits if too much is dirty already. Without a lease or a grant of space, writes through and returns once every node
     /// can see the data.
     pub async fn write(&self, writer: impl Into<Writer>, offset: u64, data: Bytes) -> Result<(), ClientError> {
@@ -176,23 +176,20 @@ impl Filesystem {
         })
     }
 
-    /// Handles `close` of a written file. Calls [`Self::flush`] unless the file qualifies for write-back after close,
+    /// Handles `close` of a written file. Flushes it, unless it qualifies for write-back after close,
     /// which starts at [`Self::release`]. Reports an earlier loss, once.
     pub async fn close(&self, ino: InodeId) -> Result<(), ClientError> {
-        if self.files.find(ino).is_none_or(|file| file.lock().is_settled()) {
-            return Ok(());
-        }
+        let Some(file) = self.files.find(ino).filter(|file| !file.lock().is_settled()) else { return Ok(()) };
         self.until_merged(ino).await;
-        if !self.write_back.may_write_after_close(ino) {
-            return self.flush(ino).await;
+        let (follows, mut flushed) = (self.write_back.may_write_after_close(&file), Ok(()));
+        if follows {
+            self.write_back.wait_for_close_queue().await;
+        } else {
+            flushed = self.write_back.flush_at_close(&file).await;
         }
-        self.write_back.wait_for_close_queue().await;
-        let earlier = self.files.find(ino).and_then(|file| {
-            let mut state = file.lock();
-            state.closed_dirty = true;
-            state.error.take()
-        });
-        earlier.map_or(Ok(()), Err)
+        let mut state = file.lock();
+        state.closed_dirty |= follows;
+        flushed.and(state.error.take().map_or(Ok(()), Err))
     }
 
     /// Makes a file's data and its directory entry durable. Reports an earlier loss, once.

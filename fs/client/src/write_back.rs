@@ -48,6 +48,9 @@ const FLUSH_AT_BYTES: u64 = 8 << 20;
 /// Number of files flushed concurrently in a bulk write-back.
 pub(crate) const FILES_AT_ONCE: usize = 16;
 
+/// A file in the mirror is committed without its padding if that has at most this many runs. The commit can then be logged.
+const FEW_PADDING_RUNS: usize = 32;
+
 /// As the end of a flush: all of the file's dirty data.
 pub(crate) const TO_END: u64 = u64::MAX;
 
@@ -200,6 +203,12 @@ impl WriteBack {
     ) -> Result<(), ClientError> {
         let mut rest = Cow::Borrowed(&*flush_batch.buffer);
         let reused = prewritten.map(|it| it.reuse(flush_batch.file, rest.to_mut())).unwrap_or_default();
+        let padding = flush_batch.padding(ranges_of(&rest), FEW_PADDING_RUNS + 1);
+        if (1..=FEW_PADDING_RUNS).contains(&padding.len())
+            && self.shards.leases.delegations.find(|it| it.has_full_file(flush_batch.file.ino))
+        {
+            padding.into_iter().for_each(|range| rest.to_mut().remove(range));
+        }
         match self.write_back_once(flush_batch, &rest, reused, self.dedup.is_on()).await {
             Err(error) if is_malformed(&error) => {
                 tracing::info!(ino = %flush_batch.file.ino, %error, "a commit was refused; writing its data in pieces");
@@ -242,7 +251,7 @@ impl WriteBack {
         let class = if has_stripes { self.class_of(file).await? } else { LifetimeClass::default() };
         // If the writer is waiting, stripes are committed directly on the shard, which must know the file first. So
         // release the file from the mirror while its data is in flight.
-        let may_be_refused = flush_batch.through.is_some() || !file.lock().padding.is_empty();
+        let may_be_refused = flush_batch.through.is_some() || !flush_batch.padding(ranges_of(data), 1).is_empty();
         let for_shard = !flush_batch.behind && (has_stripes || !reused.is_empty() || may_be_refused);
         let let_go = async { if for_shard { self.shards.let_go(file.ino).await } else { Ok(()) } };
         let write = async {

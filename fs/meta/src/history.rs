@@ -42,6 +42,8 @@ const MAX_EARLIER: usize = 1 << 17;
 
 /// Attributes count as bytes past the largest file: first the mode, the user, the group and the default ACL.
 const ATTRIBUTES: u64 = 1 << 63;
+/// Only a truncation or a moved append changes this byte, the last of the data.
+const SIZE: u64 = ATTRIBUTES - 1;
 const MODE: u64 = ATTRIBUTES;
 const USER: u64 = ATTRIBUTES + 1;
 const GROUP: u64 = ATTRIBUTES + 2;
@@ -62,8 +64,8 @@ impl Others {
     fn of(ops: &[ReplayedOp]) -> Self {
         let mut inodes = BTreeMap::<InodeId, (RangeSet, RangeSet)>::new();
         for replayed in ops {
-            // A new owner or mode changes the operations' rights.
-            replayed.inodes().for_each(|ino| inodes.entry(ino).or_default().0.insert(ByteRange::between(MODE, XATTRS)));
+            // A new size may outdate a reservation, and a new owner or mode changes the operations' rights.
+            replayed.inodes().for_each(|ino| inodes.entry(ino).or_default().0.insert(ByteRange::between(SIZE, XATTRS)));
             each_change(&replayed.logged.op, &mut |ino, range| {
                 inodes.entry(ino).or_default().0.insert(ByteRange::new(range.offset, range.len));
             });
@@ -323,6 +325,9 @@ pub struct ChangeHistory {
     earlier: BTreeMap<(Inode, SessionId), i64>,
     /// When a replay last found that another session had truncated its file to nothing.
     emptied: BTreeMap<(Inode, SessionId), i64>,
+    /// When a session's truncation was last dropped, and the least such size. Its later writes there would mix with the data
+    /// that it meant to remove.
+    uncut: BTreeMap<(Inode, SessionId), (i64, u64)>,
     absences: BTreeMap<SessionId, Absence>,
 }
 
@@ -436,6 +441,11 @@ impl ChangeHistory {
                 self.emptied.extend(change.empties().then_some(((change.inode, session), now_ms)));
             }
         }
+        self.uncut.retain(|(_, of), (at_ms, _)| now_ms - *at_ms < RETURN_MS && (*of != session || *at_ms >= *since_ms));
+        let cut_from = |inode, size| Change::new(inode, session, now_ms, ByteRange::between(size, DATA.end()));
+        for &inode in &inodes {
+            self.uncut.get(&(inode, session)).into_iter().for_each(|(_, size)| others.add(cut_from(inode, *size)));
+        }
         // A directory's change time also moves with its entries, so only recorded changes count here.
         let restricted = Vec::from_iter(ops.iter_mut().map(|replayed| restrict_heir(&mut replayed.logged.op, &others)));
         if self.earlier.len() > MAX_EARLIER {
@@ -461,6 +471,13 @@ impl ChangeHistory {
             replayed.overlap = if is_restricted { Overlap::Partial } else { overlap(replayed, &others, &mut room) };
             if let Some(change) = moved(replayed, (fs, session), now_ms) {
                 others.add(change);
+            }
+            if let (MutateOp::SetAttr { ino, set }, Overlap::Whole) = (&replayed.logged.op, replayed.overlap)
+                && let Some(size) = set.size
+            {
+                let uncut = self.uncut.entry(((fs, *ino), session)).or_insert((now_ms, size));
+                *uncut = (now_ms, size.min(uncut.1));
+                others.add(cut_from((fs, *ino), size));
             }
             keep_rights(replayed, &others, |ino| {
                 shard.view(wall).inode(fs, ino).ok().flatten().is_some_and(|inode| inode.frozen)
@@ -521,6 +538,8 @@ fn overlap(replayed: &mut ReplayedOp, others: &Others, room: &mut usize) -> Over
     let mut overlaps = replayed.named.victim.is_some_and(|victim| changed(victim, DATA).next().is_some());
     each_change(&replayed.logged.op, &mut |ino, range| overlaps |= changed(ino, range).next().is_some());
     match &mut replayed.logged.op {
+        // It would add zeros to what the other session has left.
+        MutateOp::Reserve { ino, keep_size: false, .. } if others.touch(*ino, &[SIZE]) => Overlap::Whole,
         _ if !overlaps => Overlap::None,
         MutateOp::Commit { ino, extents, size_at_least, .. } if crate::data::extents::check(extents).is_ok() => {
             if replayed.overlap == Overlap::Appended {

@@ -119,6 +119,11 @@ impl Opens {
         self.unchanged_run >= UNCHANGED_RUN
     }
 
+    /// Whether a write open, which also `reads`, is the file's only one and will probably change it.
+    pub fn begins_change(&self, ino: InodeId, reads: bool) -> bool {
+        !self.is_open(ino) && (!reads || self.unchanged_run == 0)
+    }
+
     /// Records a read-write open that has succeeded, and the file's modification time.
     pub fn opened_to_update(&mut self, ino: InodeId, mtime: Option<Timestamp>, is_silent: bool) {
         let Some(opened) = self.inodes.get_mut(&ino) else { return };

@@ -526,6 +526,12 @@ impl Filesystem {
         self.shards.locks.held().has_file(ino)
     }
 
+    /// Whether an owner on this node holds an exclusive lock within its span.
+    #[must_use]
+    pub fn locks_exclusively(&self, ino: InodeId, span: &LockSpan) -> bool {
+        self.shards.locks.held().within(ino, span).iter().any(|held| held.mode == forebay_types::LockMode::Exclusive)
+    }
+
     /// Whether a descriptor, with this handle and of this `fcntl` owner, holds a lock or has lost one.
     #[must_use]
     pub fn locks_through(&self, ino: InodeId, handle: u64, owner: u64) -> bool {

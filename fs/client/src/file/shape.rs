@@ -35,6 +35,7 @@ impl Filesystem {
     /// Flushes a file and sets its size. Dirty data beyond the new size is not written, and stays dirty if this fails.
     pub async fn truncate(&self, cred: &Cred, ino: InodeId, set: SetAttr) -> Result<Attr, ClientError> {
         let Some(size) = set.size else { return self.setattr(cred, ino, set).await };
+        self.shards.acquire_to_write(ino).await;
         let file = self.files.get(ino);
         file.until_merged().await;
         let _one_at_a_time = self.write_back.lock_whole(&file).await;
@@ -83,8 +84,11 @@ impl Filesystem {
         drop_privileges: bool,
     ) -> Result<(), ClientError> {
         let reserves = !(zero && keep_size);
-        // Copying tools preallocate every file. In a delegated directory that goes into the log and needs no RPC.
+        // Copying tools preallocate every file. For a file in the mirror that goes into the log and needs no RPC.
         let is_small = reserves && !zero && range.len <= limits::LOGGED_RESERVE_BYTES;
+        if is_small {
+            self.shards.acquire_to_write(ino).await;
+        }
         let draws = is_small && self.shards.leases.delegations.may_grow(ino);
         let op = if reserves {
             let unreserved = match draws {

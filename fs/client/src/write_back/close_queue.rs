@@ -5,6 +5,9 @@
 //! one](super::shared_stripe). As on a local filesystem, the data is durable only after `fsync`. Other clients still see it,
 //! because it is flushed before they get access to the file.
 //!
+//! A file with earlier contents is not queued. The log could get ahead of its data, and a crash would then leave a closed file
+//! emptied. Its `close` puts the commit into the log, and waits only for the drives, if the data needs them.
+//!
 //! An application that has moved on cannot be given an error, so the data has its space [granted](crate::grants). After
 //! a write-back has failed all the same, `close` waits for its flush for a while.
 
@@ -12,13 +15,14 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use forebay_cache::DelegationCache;
 use forebay_types::{Errno, InodeId, LeaseMode, limits};
 use forebay_wire::meta::SetAttr;
 use futures::StreamExt;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::WriteBack;
+use super::{TO_END, WriteBack};
 use crate::ClientError;
 use crate::file::File;
 
@@ -204,20 +208,37 @@ impl WriteBack {
     }
 
     /// Whether a file's dirty data may be written back after `close`.
-    pub(crate) fn may_write_after_close(&self, ino: InodeId) -> bool {
-        let Some(file) = self.files.find(ino) else { return false };
-        let options = self.shards.cluster.options();
+    pub(crate) fn may_write_after_close(&self, file: &File) -> bool {
+        self.may_log_stripes(file, DelegationCache::is_new)
+    }
+
+    /// Flushes a file that is being closed, into the operation log if it may.
+    pub(crate) async fn flush_at_close(&self, file: &Arc<File>) -> Result<(), ClientError> {
+        let _one_at_a_time = file.flush_lock.lock().await;
+        let may_log = self.may_log_stripes(file, DelegationCache::has_full_file);
+        let Some(mut flush_batch) = self.take_dirty(file, TO_END) else { return Ok(()) };
+        flush_batch.behind |= may_log && file.lock().padding.is_empty();
+        self.ignore_removed(file, self.flush_taken(file, flush_batch).await)
+    }
+
+    /// Whether the commit of a file's dirty data may wait in the log, and the file is one that `is_of_kind`.
+    fn may_log_stripes(&self, file: &File, is_of_kind: fn(&DelegationCache, InodeId) -> bool) -> bool {
+        let (ino, options) = (file.ino, self.shards.cluster.options());
         let dirty = file.lock().dirty.bytes();
+        let unacked_bytes =
+            |log: &DelegationCache| (is_of_kind(log, ino) && log.may_grow(ino)).then(|| log.unacked_bytes());
         // Smaller data goes into the operation log, which needs no wait.
         options.delegate
             && (self.least_stripe_bytes()..=MAX_BYTES).contains(&dirty)
-            && self.files.close_queue.bytes()
-                + self.shards.leases.delegations.look(forebay_cache::DelegationCache::unacked_bytes)
-                <= self.max_queued_bytes()
+            && self
+                .shards
+                .leases
+                .delegations
+                .look(unacked_bytes)
+                .is_some_and(|bytes| bytes + self.files.close_queue.bytes() <= self.max_queued_bytes())
             && self.files.dirty_bytes() <= options.dirty_limit_bytes
             && !self.files.has_failed_behind(WAIT_AFTER_FAILURE)
             && self.shards.leases.mode(ino) == Some(LeaseMode::Exclusive)
-            && self.shards.leases.delegations.may_grow(ino)
     }
 
     /// Returns a guard if a file's data may stay dirty while its attributes are set, as archivers do before `close`.
@@ -229,7 +250,10 @@ impl WriteBack {
     ) -> Option<tokio::sync::MutexGuard<'f, ()>> {
         // Committing an unprivileged write clears the set-id bits, which must not affect a mode that was set
         // afterwards.
-        let may = || self.may_write_after_close(file.ino) && !(file.lock().touch.drop_privileges && set.mode.is_some());
+        let may = || {
+            self.may_log_stripes(file, DelegationCache::has_full_file)
+                && !(file.lock().touch.drop_privileges && set.mode.is_some())
+        };
         if !may() {
             return None;
         }

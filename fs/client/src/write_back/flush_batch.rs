@@ -23,7 +23,7 @@ pub(super) struct FlushBatch<'a> {
     pub file: &'a Arc<File>,
     pub buffer: Arc<WriteBuffer>,
     pub touch: Touch,
-    /// Whether this is a write-back after `close`, so that the writer is not waiting.
+    /// Whether stripes too may be committed through the operation log, as at and after `close`.
     pub behind: bool,
     /// The file's count of lost locks when the data was taken.
     pub lost: u64,

@@ -281,6 +281,11 @@ impl OpenTable {
         }
     }
 
+    /// Drops the opens of an inode in a client's copy. Unlike a close, this makes no later open count as late.
+    pub(crate) fn forget(&mut self, fs: FsId, ino: InodeId) {
+        self.open.remove(&(fs, ino));
+    }
+
     /// Records `now` as the time of the closes since the previous call. Once called, it must be called regularly.
     pub fn tick(&mut self, now: Timestamp) {
         self.close_times.get_or_insert_with(|| CloseTimes::new(now)).tick(now);

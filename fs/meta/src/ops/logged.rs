@@ -19,7 +19,7 @@ use crate::txn::relink;
 const AHEAD: Duration = Duration::from_secs(60);
 
 /// Whether an operation may appear in an operation log. It must complete within one log entry, except
-/// for the link counts of [other shards' files](relink).
+/// for its effects on [other shards' inodes](relink).
 pub(crate) fn is_loggable(op: &MutateOp) -> bool {
     match op {
         MutateOp::Create { content, .. } => content.is_none(),
@@ -80,8 +80,9 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, ops: &[LoggedOp]) -> Result<O
 /// Whether an operation on a missing file counts as done. A removal that found the file's name only when it was applied waits
 /// for this batch, so the operation came first.
 fn precedes_removal(tx: &Tx<'_>, op: &MutateOp) -> bool {
-    use MutateOp::{Accessed, RemoveXattr, SetAttr, SetXattr};
-    tx.is_level_five && matches!(op, SetAttr { .. } | SetXattr { .. } | RemoveXattr { .. } | Accessed { .. })
+    use MutateOp::{Accessed, Commit, RemoveXattr, Reserve, SetAttr, SetXattr};
+    let changes_attributes = matches!(op, SetAttr { .. } | SetXattr { .. } | RemoveXattr { .. } | Accessed { .. });
+    tx.is_level_five && (changes_attributes || matches!(op, Commit { .. } | Reserve { .. }))
 }
 
 /// Prefetches key ranges that are almost always empty, to save point lookups: the name locks, and the new inode

@@ -193,9 +193,9 @@ impl Client {
         }
     }
 
-    /// Acquires a file by its number.
-    fn acquire(&mut self, ino: InodeId) {
-        let reply = self.world.read(&Cred::ROOT, SHARD, &ReadOp::Acquire { inodes: vec![ino] });
+    /// Acquires a file by its number, or what a thin one lacks.
+    fn acquire(&mut self, ino: InodeId, with_extents: bool) {
+        let reply = self.world.read(&Cred::ROOT, SHARD, &ReadOp::Acquire { inodes: vec![ino], with_extents });
         let Ok(MetaReply::Acquired { files, .. }) = reply else { panic!("{reply:?}") };
         files.iter().for_each(|file| self.delegated_tree.acquire(file).unwrap());
     }
@@ -361,9 +361,9 @@ fn replay(seed: u64) {
                 let (dir, name) = (client.dirs[rng.roll(2) as usize], name(&mut rng));
                 client.adopt(dir, &name, 1 + rng.roll(3) as usize);
             }
-            12..=16 => {
+            roll @ 12..=22 => {
                 let found = client.delegated_tree.find(client.dirs[rng.roll(2) as usize], &name(&mut rng));
-                found.into_iter().for_each(|ino| client.acquire(ino));
+                found.into_iter().for_each(|ino| client.acquire(ino, roll > 15));
             }
             11 => {
                 client.flush();

@@ -119,6 +119,30 @@ fn a_write_loses_exactly_the_bytes_that_another_session_has_changed() {
 }
 
 #[test]
+fn the_writes_and_reservations_after_a_dropped_truncation_are_dropped_too() {
+    let mut at = Outage::begin();
+    at.run(ABSENT, at.write(&[0], "earlier"));
+    at.run(OTHER, at.write(&[7], "B"));
+    assert!(at.conflicts(at.set(SetAttr { size: Some(2), ..SetAttr::default() })));
+    assert!(at.conflicts(at.write(&[0], "aaaa")));
+    let (range, free_bytes) = (ByteRange::new(0, 50), u64::MAX);
+    assert!(at.conflicts(MutateOp::Reserve {
+        ino: at.file,
+        range,
+        zero: false,
+        keep_size: false,
+        drop_privileges: false,
+        free_bytes
+    }));
+    at.append(4, "end");
+    assert_eq!((at.text(), at.world.attr(at.file).size), ("aarlierBend".into(), 11));
+    // The next outage starts afresh.
+    at.world.now.secs += 1;
+    at.since_ms = at.now_ms();
+    assert!(!at.conflicts(at.write(&[2], "x")));
+}
+
+#[test]
 fn appends_move_to_the_end_whole_in_order_and_once() {
     let mut at = Outage::begin();
     at.run(OTHER, at.write(&[0], "B"));

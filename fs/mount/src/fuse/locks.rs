@@ -114,8 +114,13 @@ impl Ops {
     /// Acquires or releases a lock. With `wait`, blocks until it is granted or the request is interrupted. An
     /// interrupted caller gets `EINTR` only once it is known which lock it holds.
     pub(super) async fn set_lock(&self, at: &Context, ino: InodeId, request: &LockRequest, wait: bool) -> Outcome<()> {
-        // A shared lock may replace an exclusive one.
-        if request.mode != Some(abi::LockMode::Exclusive) && self.fs.has_locks(ino) {
+        let span = self.file_lock(request, abi::LockMode::Shared).span();
+        let releases = match request.mode {
+            None => self.fs.has_locks(ino),
+            Some(abi::LockMode::Shared) => self.fs.locks_exclusively(ino, &span),
+            Some(abi::LockMode::Exclusive) => false,
+        };
+        if releases {
             Box::pin(self.before_unlock(ino, Some(at.caller().pid), false)).await;
         }
         match request.mode {
@@ -125,7 +130,7 @@ impl Ops {
                 self.fs.lock_until_known(ino, self.file_lock(request, mode), wait, until_known).await
             }
             None => {
-                self.fs.unlock(ino, self.file_lock(request, abi::LockMode::Shared).span()).await?;
+                self.fs.unlock(ino, span).await?;
                 self.check_lock(ino, request.handle)
             }
         }
@@ -272,7 +277,8 @@ impl Ops {
             abi::LockMode::Shared => LockMode::Shared,
             abi::LockMode::Exclusive => LockMode::Exclusive,
         };
-        let (session, owner, handle, pid) = (self.fs.session(), request.owner.0, request.handle.0, request.pid);
+        let pid = request.pid | if self.programs.is_exported { FileLock::OF_GATEWAY } else { 0 };
+        let (session, owner, handle) = (self.fs.session(), request.owner.0, request.handle.0);
         let LockRange { first, last } = request.range;
         FileLock { session, kind, owner, handle, first, last, mode, pid }
     }
@@ -288,5 +294,5 @@ fn held(lock: FileLock) -> HeldLock {
         LockMode::Shared => abi::LockMode::Shared,
         LockMode::Exclusive => abi::LockMode::Exclusive,
     };
-    HeldLock { range: LockRange { first: lock.first, last: lock.last }, mode, pid: lock.pid }
+    HeldLock { range: LockRange { first: lock.first, last: lock.last }, mode, pid: lock.process() }
 }

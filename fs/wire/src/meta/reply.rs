@@ -186,10 +186,12 @@ pub enum MetaReply {
         /// The shard's time.
         now: Timestamp,
         files: Vec<AcquiredFile>,
+        /// The owners of files with extents that have too little quota budget for an operation log.
+        over: Vec<Owner>,
     },
 }
 
-/// A file that a session now holds exclusively, without its extents.
+/// A file that a session now holds exclusively.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct AcquiredFile {
     pub ino: InodeId,
@@ -197,6 +199,8 @@ pub struct AcquiredFile {
     pub record: Bytes,
     /// The names and values of all its extended attributes, unless they are too large.
     pub xattrs: Option<Vec<(Bytes, Bytes)>>,
+    /// All its extents, if they were requested. It then has its extended attributes too.
+    pub extents: Option<Vec<Extent>>,
 }
 
 /// A directory of a delegated subtree.
