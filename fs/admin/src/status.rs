@@ -28,6 +28,8 @@ pub use self::stager::{ParkedOutput, Stager, StagingJob};
 pub struct Status {
     /// When the snapshot was taken, in milliseconds since 1970.
     pub time_ms: u64,
+    /// How long ago that was when the API replied, by the clock of the admin daemon.
+    pub age_ms: u64,
     /// The verdict: the severity of the worst alert.
     pub health: Health,
     /// The cluster's name; empty if no host responded.
@@ -38,7 +40,8 @@ pub struct Status {
     pub geometry: String,
     /// The cluster's level; absent if the cluster did not report it.
     pub level: Option<u32>,
-    /// Why the cluster did not report its state. Hosts and drives then come from the last known map.
+    /// Why the cluster did not report its state. Hosts, drives, filesystems and tiers then come from the last known map,
+    /// without any measurement.
     pub error: Option<ClusterFailure>,
     /// The storage hosts.
     pub hosts: Vec<Host>,
@@ -64,8 +67,8 @@ pub struct Status {
     pub webhook_error: Option<String>,
     /// When the API's certificate expires, in seconds since 1970. Only that daemon's own status has it.
     pub certificate_end_s: Option<i64>,
-    /// Number of client sessions.
-    pub sessions: usize,
+    /// Number of client sessions; absent if the cluster did not report its state.
+    pub sessions: Option<usize>,
 }
 
 impl Status {
@@ -149,10 +152,10 @@ pub struct Host {
     pub drives: usize,
     /// Size of its drives, parity included.
     pub capacity_bytes: u64,
-    /// Free space on those of its drives that have reported, parity included.
-    pub free_bytes: u64,
-    /// Number of metadata shards that it leads.
-    pub leads: usize,
+    /// Free space on those of its drives that have reported, parity included; absent if none has, or it is down.
+    pub free_bytes: Option<u64>,
+    /// Number of metadata shards that it leads; absent if the cluster did not report its state.
+    pub leads: Option<usize>,
     /// The version of its `forebayd`.
     pub version: Option<String>,
     /// The highest cluster level that it supports.
@@ -203,9 +206,9 @@ pub struct Drive {
     pub draining: bool,
     /// Its size.
     pub capacity_bytes: u64,
-    /// Bytes of live chunks; absent until it has reported.
+    /// Bytes of live chunks; absent until it has reported, and while its host is down.
     pub live_bytes: Option<u64>,
-    /// Bytes available for new chunks; absent until it has reported.
+    /// Bytes available for new chunks; absent until it has reported, and while its host is down.
     pub free_bytes: Option<u64>,
     /// Whether it has no room for ordinary writes.
     pub full: bool,
@@ -234,9 +237,11 @@ pub enum DriveCondition {
     Down,
     /// Its host reports it as broken.
     Failed,
+    /// The cluster did not report its state.
+    Unknown,
 }
 
-/// The space of a class of drives, as `df` shows it for the hot ones: on the drives that are up, without parity and spare space.
+/// The space of a class of drives, as `df` shows it for the hot ones: the file data that their placement groups can hold.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, JsonSchema)]
 pub struct Capacity {
     /// Its size.
@@ -247,6 +252,10 @@ pub struct Capacity {
     pub free_bytes: u64,
     /// The part of `used_bytes` that `fallocate` has reserved, and that is not written yet.
     pub reserved_bytes: u64,
+    /// The space that is promised to clients and to the scratch of jobs.
+    pub granted_bytes: u64,
+    /// The part of that which silent nodes hold. Only this part counts in `used_bytes`.
+    pub silent_granted_bytes: u64,
     /// How fast the used part changes; absent until snapshots have been taken for 10 minutes.
     pub trend: Option<Trend>,
 }
@@ -258,6 +267,16 @@ impl Capacity {
         let reserved_bytes = bytes.min(self.free_bytes);
         let (used_bytes, free_bytes) = (self.used_bytes + reserved_bytes, self.free_bytes - reserved_bytes);
         Self { used_bytes, free_bytes, reserved_bytes, ..self }
+    }
+
+    /// Adds the promises in the counters of the cluster group's leader.
+    fn with_promises(self, hosts: &[Host]) -> Self {
+        let most = |name| hosts.iter().flat_map(|host| &host.counters).map(|all| all.get(name)).max().unwrap_or(0);
+        let granted_bytes = most(forebay_wire::stats::GRANTED_BYTES);
+        let silent_granted_bytes = most(forebay_wire::stats::SILENT_GRANTED_BYTES);
+        let free_bytes = self.free_bytes.saturating_sub(silent_granted_bytes);
+        Self { used_bytes: self.total_bytes - free_bytes, free_bytes, granted_bytes, silent_granted_bytes, ..self }
+            .with_reserved(most(forebay_wire::stats::RESERVED_BYTES))
     }
 
     /// The part in use, from 0 to 100.
@@ -340,8 +359,8 @@ pub struct Filesystem {
     pub name: String,
     /// The compression of new data: `none`, `lz4` or `zstd`.
     pub compression: String,
-    /// Number of client sessions on it.
-    pub sessions: usize,
+    /// Number of client sessions on it; absent if the cluster did not report its state.
+    pub sessions: Option<usize>,
     /// What its files use; absent if that was not measured.
     pub usage: Option<Usage>,
     /// Why the usage could not be measured.

@@ -14,6 +14,7 @@ import { UNKNOWN, clock, day, moment } from "./format.js";
  * @property {Series[]} series
  * @property {number} from
  * @property {number} to
+ * @property {number} now The time of the latest snapshot. An older sample is not the current value.
  */
 
 const TIME_STEPS = [10, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21600, 43200, 86400, 172800, 604800];
@@ -129,7 +130,7 @@ export class Chart {
       this.#area.replaceChildren(empty("No samples yet"));
       return;
     }
-    const { times, series, from, to } = plot;
+    const { times, series, from, to, now } = plot;
     const rem = parseFloat(getComputedStyle(document.documentElement).fontSize);
     const [left, right, top, bottom] = [4.9 * rem, width - 0.4 * rem, 0.6 * rem, height - 1.4 * rem];
     if (right <= left) return;
@@ -172,7 +173,7 @@ export class Chart {
     }
     this.#area.replaceChildren(svg);
     const entries = series.map(({ name, tone, values }) => {
-      const value = values[shown];
+      const value = pointer === null && times[shown] < now ? null : values[shown];
       return element("span", `dot ${tone}`, name, element("b", "", value === null ? UNKNOWN : this.#format(value)));
     });
     this.#legend.replaceChildren(...entries, pointer === null ? "" : moment(times[shown]));

@@ -1,6 +1,6 @@
 // Signs in, polls the API, and shows whether the page is current.
 
-import { ApiError, get, login, logout } from "./api.js";
+import { ApiError, TIMEOUT_MS, get, login, logout } from "./api.js";
 import { find, update } from "./dom.js";
 import { clock } from "./format.js";
 import { clearCharts, showCharts, showHealth, showSummary, showVerdict } from "./overview.js";
@@ -9,7 +9,7 @@ import { showAlerts, showEvents, showFailure, showHosts, showJobs, showStaging, 
 /** @import { History, Organization, Status } from "./api.js" */
 
 const POLL_MS = 2000;
-/** The page is stale when the daemon has taken no new snapshot for this long. */
+/** The page is stale when the snapshot is this old. One of a cluster that does not reply takes less. */
 const STALE_MS = 30_000;
 const HISTORY_MS = 3_600_000;
 /** The whole history is read this often, and only its new points in between. */
@@ -22,13 +22,15 @@ const range = /** @type {HTMLSelectElement} */ (find("#range"));
 
 /** Counts sign-ins and sign-outs, so that the replies to an earlier token are dropped. */
 let generation = 0;
-/** The last snapshot, and when it first arrived by this machine's clock. @type {{ status: Status, at: number } | null} */
+/** The last snapshot, and when it was taken by this machine's clock. @type {{ status: Status, at: number } | null} */
 let latest = null;
 /** @type {History} */
 let samples = { rates: [], capacity: [] };
 let reloadAt = 0;
 /** @type {Organization[]} */
 let organizations = [];
+/** The panels whose requests are under way. @type {Set<string>} */
+let loading = new Set();
 
 /**
  * @param {"connecting" | "live" | "stale" | "disconnected" | "signed-out"} state
@@ -47,7 +49,7 @@ const messageOf = (error) => (error instanceof Error ? error.message : String(er
 /** Removes all that the last token has read, from the page and from memory, and drops its replies that are under way. */
 function forget() {
   generation++;
-  [latest, samples, organizations] = [null, { rates: [], capacity: [] }, []];
+  [latest, samples, organizations, loading] = [null, { rates: [], capacity: [] }, [], new Set()];
   clearCharts();
   const filled = "#cluster, #summary, #capacity small, section:not(.graph) small, .body";
   for (const part of document.querySelectorAll(filled)) part.replaceChildren();
@@ -80,20 +82,28 @@ async function readHistory(token) {
 }
 
 /**
- * Shows a reply in its panel, or why there is none.
+ * Fills a panel for which the daemon asks the cluster, or shows why it cannot. Nothing waits for this, because the
+ * rest of the page matters most while the cluster does not reply.
  * @template T
  * @param {string} panel
- * @param {Promise<T>} reply
+ * @param {() => Promise<T>} request
  * @param {() => boolean} wanted
  * @param {(value: T) => void} show
  */
-async function settle(panel, reply, wanted, show) {
+async function load(panel, request, wanted, show) {
+  const own = loading;
+  if (latest?.status.error) return showFailure(panel, "The cluster does not report its state.");
+  if (own.has(panel)) return;
+  own.add(panel);
   try {
-    const value = await reply;
+    const value = await request();
     if (wanted()) show(value);
   } catch (error) {
-    if (error instanceof ApiError && error.status === 401) throw error;
-    if (wanted()) showFailure(panel, messageOf(error));
+    // The daemon has just replied to another request, and the next one finds out if it has stopped.
+    const isLate = error instanceof Error && error.cause instanceof Error && error.cause.name === "TimeoutError";
+    if (wanted()) showFailure(panel, isLate ? `The cluster has not replied within ${TIMEOUT_MS / 1000} s.` : messageOf(error));
+  } finally {
+    own.delete(panel);
   }
 }
 
@@ -103,17 +113,19 @@ async function settle(panel, reply, wanted, show) {
  * @param {() => boolean} wanted Whether the token is still the current one.
  */
 async function refresh(token, wanted) {
-  const status = await get("status", token);
+  // A daemon that has just started replies when it has its first snapshot.
+  const status = await get("status", token, "", latest ? TIMEOUT_MS : STALE_MS);
+  const at = Date.now() - status.age_ms;
   const [alerts, history] = await Promise.all([get("alerts", token), readHistory(token)]);
   if (!wanted()) return;
-  latest = { status, at: latest?.status.time_ms === status.time_ms ? latest.at : Date.now() };
+  latest = { status, at };
   samples = history;
   update(find("#cluster"), status.cluster);
-  if (Date.now() - latest.at > STALE_MS) {
+  if (status.age_ms > STALE_MS) {
     setState("stale", "Stale", `The daemon has taken no new snapshot since ${clock(latest.at)}. Check its log.`);
     showVerdict("idle", "Unknown", "The data is out of date.");
   } else {
-    setState("live", `Live, ${clock(status.time_ms)}`);
+    setState("live", `Live, ${clock(at)}`);
     showHealth(status, alerts.alerts);
   }
   showSummary(status, samples.rates.at(-1));
@@ -122,12 +134,10 @@ async function refresh(token, wanted) {
   showHosts(status);
   showTiers(status, organizations);
   showStaging(status.stager);
-  // These can fail while the cluster is down, which must not hide the rest.
-  await Promise.all([
-    get("organizations", token).then((all) => wanted() && showTiers(status, (organizations = all)), () => {}),
-    settle("jobs", get("jobs/io", token), wanted, showJobs),
-    settle("events", get("events", token, "limit=30"), wanted, (reply) => showEvents(reply.events)),
-  ]);
+  void load("jobs", () => get("jobs/io", token), wanted, showJobs);
+  void load("events", () => get("events", token, "limit=30"), wanted, (reply) => showEvents(reply.events));
+  const all = await get("organizations", token);
+  if (wanted()) showTiers(status, (organizations = all));
 }
 
 /**
@@ -141,7 +151,7 @@ async function refreshOrganization(token, wanted) {
   update(find("#cluster"), own.name);
   setState("live", `Live, ${clock(Date.now())}`);
   showTiers({ ...own, error: null }, [own]);
-  await settle("events", get("events", token, "limit=100"), wanted, (reply) => showEvents(reply.events));
+  void load("events", () => get("events", token, "limit=100"), wanted, (reply) => showEvents(reply.events));
 }
 
 /** Offers the field for a name if the site has LDAP. */

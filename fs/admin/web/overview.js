@@ -1,14 +1,12 @@
 // The top of the page: the health verdict, the summary tiles and the charts.
 
 import { Chart } from "./chart.js";
-import { bar, clipped, element, find, update } from "./dom.js";
+import { bar, element, find, update } from "./dom.js";
 import { UNKNOWN, byteRate, bytes, count, countRate, duration, latency, percent, plural } from "./format.js";
 
 /** @import { Alert, Capacity, History, RatePoint, Status } from "./api.js" */
 
 const VERDICTS = { ok: "Healthy", warning: "Warning", critical: "Critical" };
-/** The latest rates count as current for this long. */
-const CURRENT_MS = 30_000;
 
 const throughputChart = new Chart("throughput", byteRate, 1024, 1 << 20);
 const iopsChart = new Chart("iops", countRate, 1000, 20);
@@ -27,16 +25,19 @@ export function clearCharts() {
 export function showVerdict(tone, verdict, detail) {
   find("#health").className = tone;
   update(find("#health .figure"), verdict);
-  update(find("#health p"), clipped("div", detail));
+  update(find("#health p"), detail);
   document.title = `${verdict} · Forebay ${find("#cluster").textContent}`;
 }
+
+/** @param {Status} status */
+const sessions = (status) => (status.sessions === null ? "sessions unknown" : plural(status.sessions, "client session"));
 
 /**
  * @param {Status} status
  * @param {Alert[]} alerts The most severe first.
  */
 export function showHealth(status, alerts) {
-  const fine = `Erasure code ${status.geometry}, ${plural(status.sessions, "client session")}`;
+  const fine = `Erasure code ${status.geometry}, ${sessions(status)}`;
   showVerdict(status.health, VERDICTS[status.health], status.health === "ok" ? fine : (alerts[0]?.cause ?? ""));
 }
 
@@ -50,7 +51,7 @@ export function showHealth(status, alerts) {
 function tile(title, value, detail, tone = "", ...extra) {
   const [first, ...rest] = value.split(" ");
   const figure = element("div", `figure clip ${tone && `toned ${tone}`}`, first, element("small", "", ` ${rest.join(" ")}`));
-  return element("div", "tile", element("h2", "", title), figure, ...extra, clipped("p", detail));
+  return element("div", "tile", element("h2", "", title), figure, ...extra, element("p", "", detail));
 }
 
 /** @param {Capacity | null} capacity */
@@ -60,7 +61,8 @@ function capacityTile(capacity) {
   // The thresholds of the capacity alerts.
   const tone = share >= 0.98 ? "critical" : share >= 0.92 ? "warning" : "";
   const detail = `${bytes(capacity.used_bytes)} of ${bytes(capacity.total_bytes)}`;
-  return tile("Hot tier", `${percent(share)} used`, detail, tone, bar(detail, [tone || "hot", share]));
+  const reserved = capacity.reserved_bytes > 0 ? `, with ${bytes(capacity.reserved_bytes)} reserved` : "";
+  return tile("Hot tier", `${percent(share)} used`, detail + reserved, tone, bar(detail, [tone || "hot", share]));
 }
 
 /** @param {Status} status */
@@ -71,8 +73,19 @@ function warmTiles({ warm_capacity: capacity }) {
   return [tile("Warm tier", `${percent(share)} used`, detail, "", bar(detail, ["idle", share]))];
 }
 
+/**
+ * Each rack is judged alone, so those that may fail may not fail together.
+ * @param {Status["racks"]} racks
+ */
+function rackMargin(racks) {
+  const unsafe = racks.filter((rack) => !rack.may_fail).map((rack) => rack.name);
+  if (racks.length === 0) return "";
+  if (unsafe.length === racks.length) return "; no rack may fail";
+  return `; any 1 of ${racks.length} racks may fail${unsafe.length > 0 ? `, except ${unsafe.join(", ")}` : ""}`;
+}
+
 /** @param {Status} status */
-function protectionTile({ redundancy, geometry, racks = [] }) {
+function protectionTile({ redundancy, geometry, racks }) {
   const title = "Redundancy";
   if (!redundancy) return tile(title, UNKNOWN, "not reported");
   const { whole, rebuild, unreadable_groups: unreadable, degraded_stripes: degraded } = redundancy;
@@ -83,8 +96,7 @@ function protectionTile({ redundancy, geometry, racks = [] }) {
     const detail = rebuild.stalled ?? byteRate(rebuild.bytes_per_sec) + left;
     return tile(title, `${percent(share)} rebuilt`, detail, "warning", bar(detail, ["warning", share]));
   }
-  const safe = racks.length === 0 ? "" : `, ${racks.filter((rack) => rack.may_fail).length} of ${racks.length} racks may fail`;
-  if (whole) return tile(title, "Full", `erasure code ${geometry}${safe}`);
+  if (whole) return tile(title, "Full", `erasure code ${geometry}${rackMargin(racks)}`);
   return tile(title, "Reduced", degraded > 0 ? plural(degraded, "degraded stripe") : "see the alerts", "warning");
 }
 
@@ -93,7 +105,6 @@ function protectionTile({ redundancy, geometry, racks = [] }) {
  * @param {Status} status
  */
 function backgroundTiles({ background }) {
-  if (!background) return [];
   const kinds = [
     { name: "balance", title: "Balancing", progress: background.balance },
     { name: "rewrite", title: "Rewrite", progress: background.rewrite?.progress },
@@ -116,7 +127,7 @@ export function showSummary(status, latest) {
   const { hosts, drives } = status;
   const up = hosts.filter((host) => host.up).length;
   const healthy = drives.filter((drive) => drive.state === "up").length;
-  const load = latest && status.time_ms - latest.time_ms < CURRENT_MS ? latest : undefined;
+  const load = latest && latest.time_ms >= status.time_ms ? latest : undefined;
   const read = load?.throughput.read_bytes_per_sec;
   const write = load?.throughput.write_bytes_per_sec;
   const ops = (/** @type {number | undefined} */ rate) => (rate === undefined ? "no sample" : `${count(rate)} IOPS`);
@@ -124,8 +135,8 @@ export function showSummary(status, latest) {
     find("#summary"),
     tile(
       "Hosts",
-      hosts.length > 0 ? `${up} of ${hosts.length} up` : UNKNOWN,
-      `${healthy} of ${plural(drives.length, "drive")} healthy`,
+      hosts.length > 0 ? `${up} of ${hosts.length} ${status.error ? "reply" : "up"}` : UNKNOWN,
+      status.error ? "drives unknown" : `${healthy} of ${plural(drives.length, "drive")} healthy`,
       up < hosts.length ? "critical" : "",
     ),
     protectionTile(status),
@@ -133,7 +144,7 @@ export function showSummary(status, latest) {
     ...warmTiles(status),
     tile("Read", read === undefined ? UNKNOWN : byteRate(read), ops(load?.ops.read_per_sec), "read"),
     tile("Write", write === undefined ? UNKNOWN : byteRate(write), ops(load?.ops.write_per_sec), "write"),
-    tile("Metadata", load ? `${count(load.ops.meta_per_sec)} ops/s` : UNKNOWN, plural(status.sessions, "client session")),
+    tile("Metadata", load ? `${count(load.ops.meta_per_sec)} ops/s` : UNKNOWN, sessions(status)),
     ...backgroundTiles(status),
   );
 }
@@ -160,7 +171,7 @@ export function showCharts(status, history, rangeMs) {
   const plot = (...lines) => {
     const times = points.map((point) => point.time_ms);
     const series = lines.map(([name, tone, pick]) => ({ name, tone, values: points.map((point) => pick(point) ?? null) }));
-    return { times, series, from: from(times), to };
+    return { times, series, from: from(times), to, now: status.time_ms };
   };
   throughputChart.show(
     plot(
@@ -190,6 +201,6 @@ export function showCharts(status, history, rangeMs) {
     { name: "Size", tone: "idle", values: samples.map((point) => point.total_bytes) },
     { name: "Used", tone: "hot", values: samples.map((point) => point.used_bytes) },
   ];
-  capacityChart.show({ times, series, from: from(times), to });
+  capacityChart.show({ times, series, from: from(times), to, now: status.time_ms });
   update(find("#capacity h2 small"), forecast(status.capacity));
 }

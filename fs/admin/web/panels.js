@@ -10,7 +10,7 @@ const LISTED_JOBS = 20;
 const DETAILED_HOSTS = 6;
 /** @type {Record<string, string | undefined>} */
 const PHASE_TONES = { STAGING: "read", OUTGOING: "write", WAIT_INFRA: "warning", WAIT_USER: "warning", PARKED: "warning" };
-const DRIVE_TONES = { up: "info", slow: "warning", damaging: "warning", down: "critical", failed: "critical" };
+const DRIVE_TONES = { up: "info", slow: "warning", damaging: "warning", down: "critical", failed: "critical", unknown: "idle" };
 
 /**
  * Replaces a panel's content by the reason why it could not be read.
@@ -87,7 +87,7 @@ export function showJobs({ jobs, truncated, silent_hosts: silent }) {
 
 /** @param {StagingJob} job */
 function stagingItem(job) {
-  const tone = PHASE_TONES[job.phase] ?? "idle";
+  const tone = job.blocked ? "warning" : (PHASE_TONES[job.phase] ?? "idle");
   const share = job.done_bytes / job.total_bytes;
   const item = element(
     "div",
@@ -99,7 +99,8 @@ function stagingItem(job) {
     const amount = `${bytes(job.done_bytes)} of ${bytes(job.total_bytes)} ${job.outgoing ? "out" : "in"}${left}`;
     item.append(bar(amount, [tone, share]), element("p", "spread", clipped("span", amount), element("span", "", percent(share))));
   }
-  if (job.comment && (tone === "warning" || job.total_bytes === 0)) item.append(clipped("p", job.comment));
+  // The first line has only the job and its phase.
+  item.append(element("p", "lines", job.text.slice(job.text.indexOf("\n") + 1).trim()));
   return item;
 }
 
@@ -107,19 +108,22 @@ function stagingItem(job) {
 export function showStaging(stager) {
   if (!stager) return fill("staging", "", empty("No stager", "This installation does not stage data for Slurm."));
   if (stager.error) return showFailure("staging", stager.error);
-  if (stager.queue.length === 0) return fill("staging", "", empty("The queue is empty"));
-  const note = `${plural(stager.active_jobs, "job")}, ${stager.blocked_jobs} blocked, ${stager.parked_jobs} parked`;
+  const reserved = stager.reserved_bytes ? `${bytes(stager.reserved_bytes)} reserved` : "";
+  if (stager.queue.length === 0) return fill("staging", reserved, empty("The queue is empty"));
+  const note = `${plural(stager.active_jobs, "job")}, ${stager.blocked_jobs} blocked, ${stager.parked_jobs} parked${reserved && ", "}${reserved}`;
   fill("staging", note, ...stager.queue.map(stagingItem));
 }
 
 /** @param {Drive} drive */
 function driveBar(drive) {
-  const tone = drive.full && drive.state === "up" ? "warning" : DRIVE_TONES[drive.state];
+  const fine = drive.class === "warm" ? "cold" : DRIVE_TONES.up;
+  const tone = drive.state !== "up" ? DRIVE_TONES[drive.state] : drive.full ? "warning" : fine;
   const free = drive.free_bytes === null ? "" : `, ${bytes(drive.free_bytes)} free of ${bytes(drive.capacity_bytes)}`;
-  const label = `drive-${drive.id}${drive.class === "warm" ? " (warm)" : ""}: ${drive.state}${free}${drive.failure ? `, ${drive.failure}` : ""}`;
+  const label = `drive-${drive.id}${drive.class === "warm" ? " (warm)" : ""}: ${drive.state}${drive.draining ? ", draining" : ""}${free}${drive.failure ? `, ${drive.failure}` : ""}`;
   const used = drive.free_bytes === null || tone === "critical" ? 0 : 1 - drive.free_bytes / drive.capacity_bytes;
   const made = bar(label, [tone, used]);
   made.classList.add(tone);
+  made.classList.toggle("draining", drive.draining);
   return made;
 }
 
@@ -127,14 +131,17 @@ function driveBar(drive) {
  * Returns a host's tone, the word for its state, and its place in the list.
  * @param {Host} host
  * @param {Drive[]} drives
+ * @param {boolean} isReported Whether the cluster has reported its state.
  */
-function condition(host, drives) {
+function condition(host, drives, isReported) {
+  if (!isReported) return host.up ? { tone: "idle", word: "replies", rank: 1 } : { tone: "critical", word: "no reply", rank: 0 };
   if (!host.up) return { tone: "critical", word: "down", rank: 0 };
   const bad = drives.find((drive) => drive.state === "failed") ?? drives.find((drive) => drive.state !== "up");
   if (bad) return { tone: DRIVE_TONES[bad.state], word: `drive ${bad.state}`, rank: 1 };
   if (host.error) return { tone: "warning", word: "no reply", rank: 2 };
   if (host.slow) return { tone: "warning", word: "slow", rank: 2 };
   if (host.draining) return { tone: "info", word: "draining", rank: 3 };
+  if (drives.some((drive) => drive.draining)) return { tone: "info", word: "drive draining", rank: 3 };
   return { tone: "ok", word: "up", rank: 4 };
 }
 
@@ -143,36 +150,38 @@ export function showHosts({ hosts, drives, error }) {
   if (hosts.length === 0) return showFailure("hosts", error?.reason ?? "The cluster has no hosts.");
   const cards = hosts.map((host) => {
     const own = drives.filter((drive) => drive.host === host.name);
-    const { tone, word, rank } = condition(host, own);
-    const reported = host.up && own.some((drive) => drive.free_bytes !== null);
-    const space = `${reported ? `${bytes(host.free_bytes)} free of ` : ""}${bytes(host.capacity_bytes)}`;
+    const { tone, word, rank } = condition(host, own, error === null);
+    const warm = own.filter((drive) => drive.class === "warm").length;
+    const kinds = plural(own.length, "drive") + (warm > 0 ? ` (${warm} warm)` : "");
+    const space = `${host.free_bytes === null ? "" : `${bytes(host.free_bytes)} free of `}${bytes(host.capacity_bytes)}`;
     const uptime = host.uptime_s === null ? "" : `, up ${duration(host.uptime_s)}`;
     const card = element(
       "div",
       `host ${tone}`,
       element("div", "spread", clipped("b", host.name), element("span", "pill", word)),
+      host.rack === null ? "" : clipped("div", `rack ${host.rack}`, "muted"),
       element("div", "drives", ...own.map(driveBar)),
-      element("div", "", clipped("p", `${plural(own.length, "drive")}, ${space}`), clipped("p", host.address + uptime)),
+      element("div", "", element("p", "", `${kinds}, ${space}`), clipped("p", host.address + uptime)),
     );
     return { rank, card };
   });
   cards.sort((a, b) => a.rank - b.rank);
   const grid = element("div", hosts.length > DETAILED_HOSTS ? "hosts dense" : "hosts", ...cards.map(({ card }) => card));
-  fill("hosts", "one bar for each drive's used space, with parity", grid);
+  fill("hosts", "a bar is a drive's used space, with parity: turquoise if warm, dashed if draining", grid);
 }
 
 /** @param {Organization} organization */
 function organizationItem({ name, capacity_bytes: capacity, allocated_bytes: allocated, hot_bytes: hot }) {
-  const unused = Math.max(0, allocated - hot);
+  const unused = Math.max(0, allocated - (hot ?? 0));
   return element(
     "div",
     "item organization",
     element("div", "spread", clipped("b", `Organization ${name}`), element("span", "muted", `capacity ${bytes(capacity)}`)),
-    bar(`${percent(allocated / capacity)} given to filesystems`, ["hot", hot / capacity], ["idle", unused / capacity]),
+    bar(`${percent(allocated / capacity)} given to filesystems`, ["hot", (hot ?? 0) / capacity], ["idle", unused / capacity]),
     element(
       "div",
       "legend",
-      element("span", "dot hot", "Hot", element("b", "", bytes(hot))),
+      element("span", "dot hot", "Hot", element("b", "", hot === null ? UNKNOWN : bytes(hot))),
       element("span", "dot idle", "Given to filesystems", element("b", "", bytes(allocated))),
     ),
   );
@@ -202,12 +211,12 @@ export function showTiers({ filesystems, tiers, error }, organizations) {
       const { dedup = "off", deduplicated_bytes: saved = 0 } = usage;
       if (dedup !== "off" || saved > 0) item.append(element("p", "", `Deduplication (${dedup}) saved ${bytes(saved)}`));
     } else {
-      item.append(clipped("p", error ?? "Not measured yet"));
+      item.append(element("p", "", error ?? "Usage unknown"));
     }
     const own = tiers.filter((tier) => tier.filesystem === name);
     for (const tier of own) {
       const [tone, word] =
-        tier.reachable === null ? ["idle", "not checked"] : tier.reachable ? ["ok", "reachable"] : ["critical", "unreachable"];
+        tier.reachable === null ? ["idle", "unknown"] : tier.reachable ? ["ok", "reachable"] : ["critical", "unreachable"];
       item.append(element("div", "spread", clipped("p", `${tier.name}: ${tier.url}`), element("span", `pill ${tone}`, word)));
     }
     if (own.length === 0) item.append(element("p", "", "No cold tier"));

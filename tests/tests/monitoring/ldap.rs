@@ -88,6 +88,9 @@ fn only_the_right_password_of_a_mapped_user_gets_a_token() {
          says '^cn=absent,dc=lab does not exist' check Ann; says '^role: org-admin of ours' check ben
          refused 'has no role' check cy; refused 'below dc=lab: 0' check 'a*'"
     ));
+    let (page, token) = (base.trim_suffix("api/v1/"), at.token("wall --role read-only --org ours"));
+    let revoke = ["forebay", "--site", SITE, "admin", "token", "revoke", "wall"];
+    super::dashboard::browse(node, &[&["scenes.py", "directory", page, &token][..], &revoke].concat());
     let status_of = |token: &str, method: &str, path: &str| call(node, token, method, &format!("{base}{path}"), "").0;
     let [ann, ben] = [" Ann", "ben"].map(|user| login(&base, user, &format!("hush-{}", user.trim().to_lowercase())).1);
     assert_eq!((&ann["role"], &ben["organization"]), (&"admin".into(), &"ours".into()), "{ann} {ben}");

@@ -9,7 +9,10 @@ use forebay_wire::cluster::{ClusterStatus, WaitsFor};
 use forebay_wire::details::{ClusterDetails, DriveSpace};
 use forebay_wire::map::{ClusterMap, DriveClass, DriveEntry, DriveHealth, DriveState, HostEntry, HostState};
 
-use super::{Capacity, Drive, DriveCondition, Filesystem, Host, Progress, Rebuild, Redundancy, Status, Tier, slots};
+use super::{
+    Capacity, ClusterFailure, Drive, DriveCondition, Filesystem, Host, Progress, Rebuild, Redundancy, Status, Tier,
+    slots,
+};
 use crate::alerts;
 
 type Reports<'a> = BTreeMap<DriveId, &'a DriveStats>;
@@ -19,16 +22,20 @@ impl Status {
     /// reachability and the stager need further requests, and are absent.
     #[must_use]
     pub fn of_cluster(report: &ClusterStatus) -> Self {
-        let reports: Reports<'_> = report.drives.iter().map(|stats| (stats.drive, stats)).collect();
+        // The cluster keeps the last report of a host that is down.
+        let is_current = |drive| report.map.drive(drive).is_some_and(|it| super::margin::is_up(&report.map, it.host));
+        let current = report.drives.iter().filter(|stats| is_current(stats.drive) || !stats.failure.is_empty());
+        let reports: Reports<'_> = current.map(|stats| (stats.drive, stats)).collect();
         let leads = super::margin::leads(report);
         let mut status = Self::of_map(&report.map, &reports);
         for host in &mut status.hosts {
-            host.leads = leads.get(&HostId(host.id)).copied().unwrap_or(0);
+            host.leads = Some(leads.get(&HostId(host.id)).copied().unwrap_or(0));
         }
         for filesystem in &mut status.filesystems {
-            filesystem.sessions = report.sessions.iter().filter(|(_, _, name, _)| *name == filesystem.name).count();
+            filesystem.sessions =
+                Some(report.sessions.iter().filter(|(_, _, name, _)| *name == filesystem.name).count());
         }
-        status.sessions = report.sessions.len();
+        status.sessions = Some(report.sessions.len());
         [status.capacity, status.warm_capacity] = DriveClass::ALL.map(|class| capacity(report, class));
         status.background.balance = Progress::of_balance(report);
         status.redundancy = Some(redundancy(report, report.map.shards.len() - leads.values().sum::<usize>()));
@@ -48,8 +55,16 @@ impl Status {
         self.background.paused = details.paused.iter().copied().collect();
     }
 
+    /// Returns what is left when the cluster does not report: the names and sizes of its last known map.
+    pub(super) fn of_failure(error: ClusterFailure, map: Option<&ClusterMap>) -> Self {
+        let mut status = map.map(|map| Self::of_map(map, &Reports::new())).unwrap_or_default();
+        status.drives.iter_mut().for_each(|drive| drive.state = DriveCondition::Unknown);
+        status.hosts.iter_mut().for_each(|host| host.slow = false);
+        Self { error: Some(error), ..status }
+    }
+
     /// Returns what a map and the given drive reports show.
-    pub(super) fn of_map(map: &ClusterMap, reports: &Reports<'_>) -> Self {
+    fn of_map(map: &ClusterMap, reports: &Reports<'_>) -> Self {
         let filesystems = map.filesystems.iter().map(|entry| Filesystem {
             id: entry.id.0,
             name: entry.name.clone(),
@@ -87,7 +102,10 @@ fn host(map: &ClusterMap, entry: &HostEntry, reports: &Reports<'_>) -> Host {
         slow: entry.slow,
         drives: drives().count(),
         capacity_bytes: drives().map(|drive| drive.capacity_bytes).sum(),
-        free_bytes: drives().filter_map(|drive| reports.get(&drive.id)).map(|stats| stats.free_bytes).sum(),
+        free_bytes: drives()
+            .filter_map(|drive| reports.get(&drive.id))
+            .map(|stats| stats.free_bytes)
+            .reduce(u64::saturating_add),
         ..Host::default()
     }
 }
@@ -122,7 +140,7 @@ fn drive(map: &ClusterMap, entry: &DriveEntry, stats: Option<&DriveStats>) -> Dr
 /// Computes the space as `statfs` does.
 fn capacity(report: &ClusterStatus, class: DriveClass) -> Option<Capacity> {
     let DriveSpace { total_bytes, free_bytes } =
-        DriveSpace::of_class(&report.map, class, &report.drives).filter(|space| space.total_bytes > 0)?;
+        forebay_cluster::usable_space(&report.map, class, &report.drives).filter(|space| space.total_bytes > 0)?;
     Some(Capacity {
         total_bytes,
         used_bytes: total_bytes.saturating_sub(free_bytes),

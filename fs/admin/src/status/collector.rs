@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use forebay_client::Cluster;
 use forebay_control::client::StagerClient;
-use forebay_types::FsId;
 use futures::future::{OptionFuture, join_all};
 use tokio::task::JoinHandle;
 
@@ -59,6 +58,10 @@ impl Collector {
         }
         if status.is_complete() {
             self.refresh_details(&status).await;
+        } else {
+            // What was measured before an outage says nothing about now.
+            self.details = None;
+            self.pending.take().inspect(JoinHandle::abort);
         }
         if let Some((_, details)) = &self.details {
             details.fill(&mut status);
@@ -85,7 +88,6 @@ impl Collector {
 struct Details {
     filesystems: Vec<Filesystem>,
     tiers: Vec<Tier>,
-    reserved_bytes: u64,
 }
 
 impl Details {
@@ -93,11 +95,7 @@ impl Details {
         let usages: Vec<_> = filesystems.into_iter().map(|filesystem| with_usage(&cluster, filesystem)).collect();
         let trials: Vec<_> = tiers.into_iter().map(|tier| probe::tier_status(&cluster, &hosts, tier)).collect();
         let (filesystems, tiers) = tokio::join!(join_all(usages), join_all(trials));
-        let reserved_bytes = match filesystems.iter().find(|filesystem| filesystem.usage.is_some()) {
-            Some(measured) => probe::reserved_bytes(&cluster, FsId(measured.id)).await,
-            None => 0,
-        };
-        Self { filesystems, tiers, reserved_bytes }
+        Self { filesystems, tiers }
     }
 
     fn covers(&self, status: &Status) -> bool {
@@ -106,7 +104,6 @@ impl Details {
     }
 
     fn fill(&self, status: &mut Status) {
-        status.capacity = status.capacity.map(|space| space.with_reserved(self.reserved_bytes));
         for filesystem in &mut status.filesystems {
             if let Some(known) = self.filesystems.iter().find(|known| known.id == filesystem.id) {
                 (filesystem.usage, filesystem.error) = (known.usage, known.error.clone());

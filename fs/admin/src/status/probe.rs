@@ -45,7 +45,8 @@ async fn report(cluster: &Cluster) -> Result<ClusterStatus, ClientError> {
     if cluster.known_map().is_none() {
         within(MAP_TIMEOUT, cluster.refresh()).await?;
     }
-    match cluster.ask_within(&ClusterRequest::Status, REPORT_TIMEOUT).await? {
+    // The request's own limit gives the better cause, but its last attempt may wait for each silent host in turn.
+    match within(REPORT_TIMEOUT + HOST_TIMEOUT, cluster.ask_within(&ClusterRequest::Status, REPORT_TIMEOUT)).await? {
         ClusterReply::Status(report) => Ok(*report),
         _ => Err(ClientError::UnexpectedReply { what: "Status" }),
     }
@@ -73,8 +74,7 @@ pub(super) async fn cluster_and_hosts(cluster: &Cluster) -> Status {
         }
         Err(error) => {
             let rejected = matches!(error, ClientError::Net(NetError::Auth { .. } | NetError::Version { .. }));
-            let known = cluster.known_map().map(|map| Status::of_map(&map, &BTreeMap::new())).unwrap_or_default();
-            Status { error: Some(ClusterFailure { reason: error.to_string(), rejected }), ..known }
+            Status::of_failure(ClusterFailure { reason: error.to_string(), rejected }, cluster.known_map().as_deref())
         }
     };
     status.time_ms = now_ms();
@@ -89,6 +89,7 @@ pub(super) async fn cluster_and_hosts(cluster: &Cluster) -> Status {
         });
     }
     join_all(calls).await;
+    status.capacity = status.capacity.map(|space| space.with_promises(&status.hosts));
     let reports = status.hosts.iter().filter_map(|host| host.report.as_ref());
     let paths: BTreeMap<String, &String> =
         reports.flat_map(|report| &report.drives).map(|drive| (drive.uuid.to_string(), &drive.path)).collect();
@@ -108,6 +109,7 @@ pub async fn storage_status(cluster: &Cluster, report: &ClusterStatus, limit: Du
         });
     }
     join_all(calls).await;
+    status.capacity = status.capacity.map(|space| space.with_promises(&status.hosts));
     status.judged()
 }
 
@@ -176,7 +178,8 @@ pub async fn filesystem_usage(cluster: &Cluster, name: &str) -> Result<(Usage, [
     measured
 }
 
-/// Sums the unwritten space that `fallocate` has reserved in all filesystems. Measure the usage of `fs` first, which
+/// Sums the unwritten space that `fallocate` has reserved in all filesystems, for a credential, which gets no counters.
+/// Measure the usage of `fs` first, which
 /// finds the shards' leaders and reports a shard that does not respond.
 pub async fn reserved_bytes(cluster: &Cluster, fs: FsId) -> u64 {
     let Some(map) = cluster.known_map() else { return 0 };

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use forebay_control::client::StagerClient;
+use forebay_control::client::{StagerClient, print};
+use forebay_control::dataset::DatasetRequest;
 use forebay_control::node::FaultClass;
 use forebay_control::stager::{JobPhase, JobStatus, Problem, StagerReply, StagerRequest};
 use forebay_wire::report::StagerHealth;
@@ -32,6 +33,8 @@ pub struct Stager {
     pub blocked_jobs: usize,
     /// Number of jobs with parked outputs.
     pub parked_jobs: usize,
+    /// Space of the hot tier that is promised to stage-ins and scratch directories, and not yet written.
+    pub reserved_bytes: Option<u64>,
     /// At most 200 of the unfinished jobs: first those that transfer data, then those that have a problem.
     pub queue: Vec<StagingJob>,
     /// At most 200 of the outputs that could not be delivered, first those that expire first.
@@ -61,6 +64,8 @@ pub struct StagingJob {
     pub eta_s: Option<u64>,
     /// Its progress, or why it waits.
     pub comment: String,
+    /// All that `forebay job status` prints for it.
+    pub text: String,
 }
 
 /// An output that could not be delivered. Its files are kept for a retry.
@@ -99,6 +104,7 @@ impl Stager {
             active_jobs: jobs.len(),
             blocked_jobs: jobs.iter().filter(|job| is_blocked(job)).count(),
             parked_jobs: in_phase(JobPhase::Parked).count(),
+            reserved_bytes: None,
             queue: jobs.iter().take(LISTED).map(staging_job).collect(),
             parked,
         }
@@ -142,6 +148,7 @@ fn staging_job(job: &JobStatus) -> StagingJob {
         total_bytes,
         eta_s: job.eta_s,
         comment: output_delay(job).map_or(&job.comment, |problem| &problem.text).clone(),
+        text: print(&StagerReply::Jobs(vec![job.clone()]), None).text,
     }
 }
 
@@ -159,7 +166,7 @@ fn parked_outputs(job: &JobStatus) -> impl Iterator<Item = ParkedOutput> + '_ {
     })
 }
 
-/// Requests the stager's version and jobs.
+/// Requests the stager's version, jobs and reserved space.
 pub(super) async fn probe(client: StagerClient) -> Stager {
     // A runtime waits for its own blocking threads when it ends, so a stuck call gets a thread outside it.
     let (sender, receiver) = tokio::sync::oneshot::channel();
@@ -180,7 +187,11 @@ fn request(client: &StagerClient) -> Result<Stager, String> {
     };
     match (call(StagerRequest::Ping)?, call(StagerRequest::Status { job: None })?) {
         (StagerReply::Pong { version, slurm_error, health }, StagerReply::Jobs(jobs)) => {
-            Ok(Stager { slurm_error, health, ..Stager::of_jobs(version, jobs) })
+            let reserved_bytes = match call(StagerRequest::Dataset(DatasetRequest::List { target: None })) {
+                Ok(StagerReply::Dataset(space)) if space.capacity_bytes > 0 => Some(space.reserved_bytes),
+                _ => None,
+            };
+            Ok(Stager { slurm_error, health, reserved_bytes, ..Stager::of_jobs(version, jobs) })
         }
         _ => Err("the stager sent an unexpected reply".into()),
     }
