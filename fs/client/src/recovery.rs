@@ -222,11 +222,9 @@ impl Recovery {
             leases.created.extend(operations.iter().filter_map(|(_, logged, _)| logged.ino));
             replay_since_ms.unwrap_or(crate::replay::conflicts_from_ms(leases.expiry))
         });
-        for (_, logged, _) in operations.iter().filter(|_| replay_since_ms.is_none()) {
-            // No other node may remove a file before its shard counts the new link.
-            if let forebay_wire::meta::MutateOp::Link { ino, .. } = logged.op
-                && ino.shard() != shard
-            {
+        for (_, logged, named) in operations.iter().filter(|_| replay_since_ms.is_none()) {
+            // No other node may see or remove these before their shards have the new entry.
+            for ino in logged.op.inodes().into_iter().chain(named.moved).filter(|ino| ino.shard() != shard) {
                 self.with_leases(ino.shard(), |leases| leases.exclusive.insert(ino, 0));
             }
         }

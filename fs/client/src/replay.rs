@@ -205,7 +205,7 @@ impl Shards {
                 return Ok(true);
             }
             (MetaReply::Logged { failed, .. }, None) if !failed.is_empty() => {
-                // A link fails if its file's lease has ended with another shard's. The rest of the log is still good.
+                // A link or a move fails if its leases on another shard have ended. The rest of the log is still good.
                 let ops = delegations.look(|mirrors| mirrors.refused_links(shard, failed));
                 if !ops.is_empty() {
                     self.end_delegations(shard, self.leases.unprotected_since_ms(shard));

@@ -6,7 +6,7 @@ use forebay_env::{Batch, Durability, Key, Kv, Prefixed, Visitor};
 use forebay_types::{Attr, FileKind, FsId, InodeId, LogPosition, OpId, SessionId, ShardId, StripeId, Timestamp};
 use forebay_wire::meta::rewrite::RewriteOp;
 use forebay_wire::meta::{
-    FileExchange, LinkCount, LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Pause, PeerAction, PeerStep,
+    FileExchange, LinkEffect, LoggedOp, MetaError, MetaReply, MutateOp, Mutation, Pause, PeerAction, PeerStep,
     QuotaState, TxnId,
 };
 
@@ -157,7 +157,7 @@ impl<K: Kv> Shard<K> {
                     entry.closed.extend(inodes.iter().filter(|ino| !opens.is_open(*fs, **ino)));
                 }
                 PeerAction::Relink { changes } => {
-                    let lowered = changes.iter().filter(|change| change.count == LinkCount::Lowered);
+                    let lowered = changes.iter().filter(|change| change.effect == LinkEffect::Lowered);
                     entry.closed.extend(lowered.map(|change| change.ino).filter(|ino| !opens.is_open(*fs, *ino)));
                 }
                 PeerAction::PlaceName(new) => {

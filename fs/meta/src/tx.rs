@@ -100,7 +100,7 @@ pub(crate) struct Tx<'a> {
     pub is_level_five: bool,
     /// Whether these rows are a client's copy, which has no stripes, usage or transactions.
     pub is_copy: bool,
-    /// The entries of other shards' files that a client's operation log has added and removed here.
+    /// The entries that a client's operation log has changed here with an effect on other shards.
     pub relinked: Vec<ChangedEntry>,
     /// The position of the current operation in that log's batch.
     pub place: u32,
@@ -114,6 +114,8 @@ pub(crate) struct Tx<'a> {
     pub touched: BTreeSet<StripeId>,
     /// Extent rows that now reference a copy of their data. Snapshots see the change, so the rows get no versions.
     pub repointed: BTreeSet<Key>,
+    /// The orphan that this entry deletes. The snapshots that have never seen its name keep none of it.
+    pub reaped: Option<(FsId, InodeId)>,
     pub effects: Vec<Effect>,
     /// The effect that reports an exceeded budget. It survives the rollback of the refused operation.
     pub wanted: Option<Effect>,
@@ -164,6 +166,7 @@ impl<'a> Tx<'a> {
             remote_dirs: Vec::new(),
             touched: BTreeSet::new(),
             repointed: BTreeSet::new(),
+            reaped: None,
             effects: Vec::new(),
             wanted: None,
             named: Vec::new(),

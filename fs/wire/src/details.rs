@@ -6,9 +6,6 @@ use forebay_types::{HostId, PgId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::chunk::DriveStats;
-use crate::map::{ClusterMap, DriveClass};
-
 /// The rack of each host that has one. Any other host counts as a rack of its own.
 pub type Racks = BTreeMap<HostId, String>;
 
@@ -57,7 +54,7 @@ pub struct ClusterDetails {
     pub has_older_clients: bool,
 }
 
-/// The space of the drives of one class that are up, without parity and spare space.
+/// The file data that the placement groups of one class of drives can hold.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct DriveSpace {
     /// Its size.
@@ -67,34 +64,8 @@ pub struct DriveSpace {
 }
 
 impl DriveSpace {
-    /// The space of the hot drives.
-    pub fn of<'a>(map: &ClusterMap, reports: impl IntoIterator<Item = &'a DriveStats>) -> Option<Self> {
-        Self::of_class(map, DriveClass::Hot, reports)
-    }
-
     /// The used part.
     pub fn used_bytes(self) -> u64 {
         self.total_bytes.saturating_sub(self.free_bytes)
-    }
-
-    /// Adds up the drives' reports. A new leader of the cluster group receives those one by one, so the drives that have
-    /// reported stand for all. Returns `None` until half of them have.
-    pub fn of_class<'a>(
-        map: &ClusterMap,
-        class: DriveClass,
-        reports: impl IntoIterator<Item = &'a DriveStats>,
-    ) -> Option<Self> {
-        let counts = |drive| map.drive_is_up(drive) && map.drive_class(drive) == class;
-        let up = map.drives.iter().filter(|drive| counts(drive.id)).count() as u64;
-        let (mut known, mut total, mut free) = (0, 0, 0);
-        for stats in reports.into_iter().filter(|stats| counts(stats.drive)) {
-            let spare = map.settings.spare_bytes(stats.capacity_bytes);
-            known += 1;
-            total += stats.capacity_bytes.saturating_sub(spare);
-            free += stats.free_bytes.saturating_sub(spare);
-        }
-        let (width, data) = (map.geometry.width() as u64, u64::from(map.geometry.data));
-        let usable = |bytes: u64| bytes / known.max(1) * up / width * data;
-        (known * 2 >= up).then(|| Self { total_bytes: usable(total), free_bytes: usable(free) })
     }
 }

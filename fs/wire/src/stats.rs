@@ -49,6 +49,12 @@ pub const REWRITE_EVICTED_BYTES_PER_SEC: &str = "rewrite_evicted_bytes_per_sec";
 pub const REWRITE_BYTES_PER_SEC: &str = "rewrite_bytes_per_sec";
 /// 1 if its rewrites have only failed for ten minutes.
 pub const REWRITE_STALLED: &str = "rewrite_stalled";
+/// The space that it has granted to sessions, if it leads the cluster group.
+pub const GRANTED_BYTES: &str = "granted_bytes";
+/// The part of that which silent sessions hold.
+pub const SILENT_GRANTED_BYTES: &str = "silent_granted_bytes";
+/// The unwritten space that `fallocate` has reserved, if it leads the cluster group.
+pub const RESERVED_BYTES: &str = "reserved_bytes";
 /// The filesystems whose purge it runs, and keeps failing.
 pub const FAILING_PURGES: &str = "failing_purges";
 /// The bytes on its drives that its running scrub has yet to read.

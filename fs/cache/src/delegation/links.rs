@@ -1,16 +1,17 @@
-//! Hard links, and the order of the operations on files that can have entries on several shards.
+//! Operations that span shards, and their order.
 //!
-//! A link or an unlink is in the log of its directory's shard, and changes its file in that file's own mirror. The batches of
-//! one round are applied in any order, so a file has unacknowledged operations in only one shard's log at a time. A replay
-//! can refuse a link, so a file also keeps its older names until its links are acknowledged.
+//! A link, unlink or rename is in the log of its directory's shard, for a rename the old one. It changes its file, and a rename its
+//! new directory, in their own mirrors. The batches of one round are applied in any order, so an inode has unacknowledged
+//! operations in only one shard's log at a time. A replay can refuse a link or a move. So a file keeps its other names until those
+//! are acknowledged, and the old name of a moved file stays free.
 
 use bytes::Bytes;
 use forebay_types::{Cred, InodeId, ShardId};
 use forebay_wire::meta::{LinkChange, MetaError, MetaReply, MutateOp, Named};
 
-use super::{DelegationCache, LocalResult, Nanos};
+use super::{DelegationCache, LocalResult, Nanos, ShardState};
 
-/// The unacknowledged operations on a loose file, or on a file of another shard.
+/// The unacknowledged operations on a loose file, or on an inode of another shard.
 #[derive(Debug)]
 pub(super) struct Unsent {
     /// The shard whose log has them, and the position of the last one.
@@ -18,6 +19,8 @@ pub(super) struct Unsent {
     pub place: u64,
     /// The entries that they have linked to it.
     links: Vec<(InodeId, Bytes)>,
+    /// Whether one of them has moved it to another shard's directory.
+    is_moved: bool,
 }
 
 impl Unsent {
@@ -38,40 +41,80 @@ impl DelegationCache {
         }
     }
 
-    /// [`Self::run`] for a link or an unlink of `ino`, which is on another shard than the directory. The leases of both
-    /// shards must be valid.
-    pub fn run_across(&mut self, ino: InodeId, cred: &Cred, op: &MutateOp, now: Nanos) -> LocalResult {
-        let Some(id) = op.shard().filter(|_| self.linked_file(op) == Some(ino)) else { return LocalResult::Nothing };
-        let count = self.shards.get(&id).and_then(|shard| shard.mirror.link_count_of(op));
-        let Some((count, home)) = count.zip(self.shards.get(&ino.shard())) else { return LocalResult::Nothing };
-        if !home.mirror.may_relink(ino, count) {
-            return LocalResult::Nothing;
+    /// The parent that two delegated directories have in common.
+    pub fn common_parent(&self, dirs: [InodeId; 2]) -> Option<InodeId> {
+        let [one, other] = dirs.map(|dir| self.of(dir)?.parent_of(dir));
+        one.filter(|_| one == other)
+    }
+
+    /// [`Self::run`] from cluster level 5, for an operation that may change other shards' mirrors or move a directory.
+    /// `is_valid` says whether a shard's leases are.
+    pub fn run_across(
+        &mut self,
+        is_valid: impl Fn(ShardId) -> bool,
+        cred: &Cred,
+        op: &MutateOp,
+        now: Nanos,
+    ) -> LocalResult {
+        let Some(id) = op.shard().filter(|id| is_valid(*id)) else { return LocalResult::Nothing };
+        let is_held = |change: &LinkChange| {
+            is_valid(change.ino.shard()) && self.of(change.ino).is_some_and(|mirror| mirror.may_relink(change))
+        };
+        let changes = self.shards.get(&id).and_then(|shard| shard.mirror.changes_elsewhere(cred, op));
+        let Some(changes) = changes.filter(|all| all.iter().all(is_held)) else { return self.run(true, cred, op, now) };
+        for &LinkChange { ino, .. } in &changes {
+            match self.shards.get(&ino.shard()) {
+                Some(home) if home.seals > 0 => return LocalResult::Sealed,
+                Some(home) if self.may_have_untracked(home, ino) => return LocalResult::OtherLog,
+                _ => {}
+            }
         }
-        if home.seals > 0 {
-            return LocalResult::Sealed;
+        let (logged, result) = (self.logged, self.run_with(true, true, cred, op, now));
+        let Some(at) = self.newest(id).filter(|(place, ..)| *place > logged).map(|(_, done, _)| done.now) else {
+            return result;
+        };
+        for change in changes {
+            let Some(home) = self.shards.get_mut(&change.ino.shard()) else { continue };
+            if let Err(error) = home.mirror.relink(&LinkChange { at, ..change }) {
+                return LocalResult::Answer(MetaReply::Error(MetaError::Storage { reason: error.to_string() }));
+            }
         }
-        // Only the operations on loose files are tracked one by one.
-        if home.is_pending() && !home.mirror.is_loose(ino) {
-            return LocalResult::Full;
-        }
-        let (logged, result) = (self.logged, self.run_with(true, Some(ino), cred, op, now));
-        let at = self.newest(id).filter(|(place, ..)| *place > logged).map(|(_, done, _)| done.now);
-        let Some((at, home)) = at.zip(self.shards.get_mut(&ino.shard())) else { return result };
-        match home.mirror.relink(&LinkChange { ino, at, count }) {
-            Ok(()) => result,
-            Err(error) => LocalResult::Answer(MetaReply::Error(MetaError::Storage { reason: error.to_string() })),
-        }
+        result
+    }
+
+    /// Whether an inode may have operations in its own shard's log that have no [`Unsent`].
+    fn may_have_untracked(&self, home: &ShardState, ino: InodeId) -> bool {
+        let is_tracked = home.mirror.is_loose(ino) || self.unsent.contains_key(&ino);
+        let is_in_log = || self.last_of(ino) > 0 || home.named.values().any(|named| named.moved == Some(ino));
+        // Files are too many to search the log for each.
+        home.is_pending() && !is_tracked && (!home.mirror.has_directory(ino) || is_in_log())
     }
 
     /// Whether the log must be sent before `op`, which refers to `inodes`, joins the log of `shard`.
     pub(super) fn must_wait(&self, shard: ShardId, op: &MutateOp, inodes: &[InodeId], named: Named) -> bool {
         let waits = |ino: &InodeId, loses_name: bool| {
             self.unsent.get(ino).is_some_and(|unsent| {
-                unsent.shard != shard || loses_name && !unsent.links.is_empty() && unsent.find(op).is_none()
+                let needs_names = unsent.is_moved || !unsent.links.is_empty() && unsent.find(op).is_none();
+                unsent.shard != shard || loses_name && needs_names
             })
         };
         inodes.iter().any(|ino| waits(ino, false))
             || named.moved.iter().chain(&named.victim).any(|ino| waits(ino, true))
+            || !self.vacated.is_empty() && self.needs_vacated(op, named)
+    }
+
+    /// Whether `op` takes the old name of a file with an unacknowledged move, or removes its directory.
+    fn needs_vacated(&self, op: &MutateOp, named: Named) -> bool {
+        match op {
+            MutateOp::Create { parent, name, .. }
+            | MutateOp::Mkdir { parent, name, .. }
+            | MutateOp::Link { parent, name, .. }
+            | MutateOp::Rename { new_parent: parent, new_name: name, .. } => {
+                self.vacated.contains_key(&(*parent, name.clone()))
+            }
+            MutateOp::Rmdir { .. } => self.vacated.keys().any(|(dir, _)| Some(*dir) == named.victim),
+            _ => false,
+        }
     }
 
     /// Records the operation that has just been logged.
@@ -83,17 +126,24 @@ impl DelegationCache {
             } else if !self.of(ino).is_some_and(|mirror| mirror.is_loose(ino)) {
                 continue;
             }
-            let unsent = self.unsent.entry(ino).or_insert(Unsent { shard, place: 0, links: Vec::new() });
+            let unsent =
+                self.unsent.entry(ino).or_insert(Unsent { shard, place: 0, links: Vec::new(), is_moved: false });
             unsent.place = self.logged;
             if let MutateOp::Link { parent, name, .. } = op {
                 unsent.links.push((*parent, name.clone()));
             } else if let Some(at) = unsent.find(op) {
                 unsent.links.swap_remove(at);
+            } else if let MutateOp::Rename { parent, name, new_parent, .. } = op
+                && new_parent.shard() != shard
+                && named.moved == Some(ino)
+            {
+                unsent.is_moved = true;
+                self.vacated.insert((*parent, name.clone()), self.logged);
             }
         }
     }
 
-    /// The files of other shards whose link counts a shard's unacknowledged operations change. No reply updates their
+    /// The inodes of other shards that a shard's unacknowledged operations change. No reply updates their
     /// cached attributes, and they must leave their mirrors if the operations may fail.
     pub fn relinked_by(&self, shard: ShardId) -> Vec<InodeId> {
         let all = self.unsent.iter().filter(|(ino, unsent)| unsent.shard == shard && ino.shard() != shard);

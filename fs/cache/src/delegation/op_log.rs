@@ -99,6 +99,7 @@ impl DelegationCache {
         }
         let sent = self.sent();
         self.unsent.retain(|_, unsent| unsent.place > sent);
+        self.vacated.retain(|_, place| *place > sent);
         if !self.shards.values().any(ShardState::is_pending) {
             self.oldest = None;
             self.gone.clear();

@@ -56,13 +56,15 @@ impl DelegationCache {
         Some((of.replay_since_ms?, of.replayed_batch().collect()))
     }
 
-    /// The `failed` operations of the batch in flight to a shard if the first is a link, and otherwise none.
+    /// The `failed` operations of the batch in flight to a shard if the first is a link or spans shards, and otherwise none.
     pub fn refused_links(&self, shard: ShardId, failed: &[(u32, MetaError)]) -> Vec<ReplayedOp> {
         let Some(of) = self.shards.get(&shard) else { return Vec::new() };
         let Some(batch) = &of.batch_in_flight else { return Vec::new() };
         let found = failed.iter().filter_map(|(at, _)| batch.places.get(*at as usize).zip(batch.ops.get(*at as usize)));
         let ops = Vec::from_iter(found.flat_map(|(place, logged)| of.replayed(*place, logged)));
-        if ops.first().is_some_and(|it| matches!(it.logged.op, MutateOp::Link { .. })) { ops } else { Vec::new() }
+        let needs_other_leases =
+            |op: &MutateOp| matches!(op, MutateOp::Link { .. }) || op.inodes().iter().any(|ino| ino.shard() != shard);
+        if ops.first().is_some_and(|it| needs_other_leases(&it.logged.op)) { ops } else { Vec::new() }
     }
 
     /// Ends a batch that was replayed. The shard has dropped `lost` of its operations.

@@ -9,12 +9,18 @@
 //! file's attributes makes its writer flush. The [`StatPrefetcher`](crate::StatPrefetcher) fetches those that follow a
 //! file that is used. The [`LeaseCache`](crate::LeaseCache) caches both, as for any listing.
 //!
+//! Only a complete listing answers for names that do not exist. It is fetched once the lookups of those, and of subdirectories,
+//! have cost as much.
+//!
+//! A *sweep* looks up a tree's files by name, as `git status` does. Its directories may be too small for a trial. So the lookups in
+//! all directories earn one more credit, which pays for listings of subtrees, with attributes.
+//!
 //! Call [`NamePrefetcher::missed`] when a name is not cached. If that returns a page, fetch it and call
 //! [`NamePrefetcher::ended`] whatever the outcome. Call [`NamePrefetcher::found`] for each lookup that a shard answered,
 //! and [`NamePrefetcher::used`] for each that the cache answered.
 
-use forebay_types::{FileKind, InodeId, limits};
-use forebay_wire::meta::{DirEntry, ReadOp};
+use forebay_types::{Attr, FileKind, InodeId, limits};
+use forebay_wire::meta::{DirEntry, ReadOp, SUBTREE_ENTRIES};
 use rustc_hash::FxHashSet;
 
 use crate::recent_map::RecentMap;
@@ -35,6 +41,15 @@ const HIT_CREDIT: u32 = 32;
 const MAX_DIRECTORIES: usize = 1024;
 /// Maximum number of prefetched files tracked as not used yet.
 const MAX_UNUSED: usize = 1 << 16;
+/// A complete listing needs this many such lookups, and one more for each [`MIN_PAGE`] entries.
+const LISTING_MISSES: u64 = 8;
+/// The most entries of such a listing.
+const MAX_LISTING: u64 = 1 << 16;
+/// A sweep's credit for a file that a shard has found, and the credit that a request needs, which it loses if it fails.
+const SWEEP_MISS_CREDIT: i64 = 8;
+const SWEEP_PRICE: i64 = 256;
+/// A sweep ends after this long without a miss.
+const SWEEP_PAUSE_NS: u64 = 1_000_000_000;
 /// `.` and `..` take the first two cookies.
 const BEFORE_NAMES: u64 = 2;
 
@@ -45,6 +60,8 @@ struct Scan {
     version: u64,
     /// Files that the shard has found since the last page.
     misses: u32,
+    /// Its other lookups since the last complete listing.
+    others: u64,
     /// The cookie that the next page follows, if the listing has begun and not ended.
     after: Option<u64>,
     credit: u32,
@@ -60,6 +77,8 @@ pub struct NamePrefetcher {
     max_page: u32,
     scans: RecentMap<InodeId, Scan>,
     unused: FxHashSet<InodeId>,
+    /// The credit of the current sweep, in entries, and the time of its last miss.
+    sweep: (i64, u64),
 }
 
 impl Default for NamePrefetcher {
@@ -71,7 +90,13 @@ impl Default for NamePrefetcher {
 impl NamePrefetcher {
     /// Creates a policy that starts after `trial_misses` lookups and requests at most `max_page` entries at a time.
     pub fn new(trial_misses: u32, max_page: u32) -> Self {
-        Self { trial_misses, max_page, scans: RecentMap::new(MAX_DIRECTORIES), unused: FxHashSet::default() }
+        Self {
+            trial_misses,
+            max_page,
+            scans: RecentMap::new(MAX_DIRECTORIES),
+            unused: FxHashSet::default(),
+            sweep: (0, 0),
+        }
     }
 
     /// A directory's state, restarted if the directory has changed.
@@ -81,19 +106,64 @@ impl NamePrefetcher {
         }
         let scan = self.scans.get_mut(dir)?;
         if scan.version != version {
-            (scan.version, scan.misses, scan.after) = (version, 0, None);
+            (scan.version, scan.misses, scan.others, scan.after) = (version, 0, 0, None);
         }
         Some(scan)
     }
 
-    /// Records that a shard found an entry in this version of a directory. Subdirectories do not count, because every
+    /// Records that a shard found an entry in this version of a directory. Subdirectories start no trial, because every
     /// path lookup finds some.
     pub fn found(&mut self, dir: InodeId, version: u64, (ino, kind): (InodeId, FileKind)) {
         self.unused.remove(&ino);
-        if kind != FileKind::Directory
-            && let Some(scan) = self.scan(dir, version)
-        {
+        let Some(scan) = self.scan(dir, version) else { return };
+        if kind == FileKind::Directory {
+            scan.others += 1;
+        } else {
             scan.misses = scan.misses.saturating_add(1);
+            self.sweep.0 = i64::from(MAX_PAGE).min(self.sweep.0 + SWEEP_MISS_CREDIT);
+        }
+    }
+
+    /// Records that a shard found no entry in this version of a directory.
+    pub fn not_found(&mut self, dir: InodeId, version: u64) {
+        if let Some(scan) = self.scan(dir, version) {
+            scan.others += 1;
+        }
+    }
+
+    /// Whether to list all of a directory or partition after a miss. If so, call [`Self::ended`] afterwards.
+    pub fn lists_all(&mut self, dir: &Attr) -> bool {
+        let Some(scan) = self.scan(dir.ino, dir.version) else { return false };
+        let is_paid = scan.others >= LISTING_MISSES + dir.size / u64::from(MIN_PAGE);
+        let lists = is_paid && !scan.in_flight && dir.size + BEFORE_NAMES <= MAX_LISTING;
+        if lists {
+            (scan.others, scan.in_flight) = (0, true);
+        }
+        lists
+    }
+
+    /// Whether to list the subtree of a directory after a miss in it, and if so, whether the subtrees that follow too. Pass the
+    /// reply to [`Self::swept`].
+    pub fn sweeps(&mut self, dir: &Attr, now_ns: u64) -> Option<bool> {
+        let (credit, missed_at) = &mut self.sweep;
+        if now_ns > std::mem::replace(missed_at, now_ns) + SWEEP_PAUSE_NS {
+            *credit = 0;
+        }
+        if *credit < SWEEP_PRICE || dir.parts > 0 || dir.size + BEFORE_NAMES > SUBTREE_ENTRIES {
+            return None;
+        }
+        *credit -= SWEEP_PRICE;
+        Some(*credit >= SUBTREE_ENTRIES as i64)
+    }
+
+    /// Records the listings that a sweep has fetched.
+    pub fn swept(&mut self, listings: &[(InodeId, Vec<DirEntry>)]) {
+        let count: usize = listings.iter().map(|(_, entries)| entries.len()).sum();
+        if count > 0 {
+            self.sweep.0 += SWEEP_PRICE - i64::from(HIT_CREDIT).max(count as i64);
+        }
+        for (_, entries) in listings {
+            self.note_unused(entries.get(BEFORE_NAMES as usize..).unwrap_or_default());
         }
     }
 
@@ -127,6 +197,10 @@ impl NamePrefetcher {
         (scan.in_flight, scan.after) = (false, None);
         let Some((_, entries, end)) = page.filter(|(version, ..)| *version == scan.version) else { return };
         scan.after = entries.last().map(|entry| entry.cookie).filter(|_| !end);
+        self.note_unused(entries);
+    }
+
+    fn note_unused(&mut self, entries: &[DirEntry]) {
         if self.unused.len() + entries.len() > MAX_UNUSED {
             self.unused.clear();
         }
@@ -136,6 +210,9 @@ impl NamePrefetcher {
     /// Records that the cache answered a lookup. Returns whether that was the first use of a prefetched entry.
     pub fn used(&mut self, dir: InodeId, ino: InodeId) -> bool {
         let is_hit = self.unused.remove(&ino);
+        if is_hit {
+            self.sweep.0 = i64::from(MAX_PAGE).min(self.sweep.0 + i64::from(HIT_CREDIT));
+        }
         if is_hit && let Some(scan) = self.scans.get_mut(dir) {
             scan.credit = (scan.credit + HIT_CREDIT).min(MAX_PAGE);
             if scan.credit >= MIN_PAGE {

@@ -264,7 +264,7 @@ impl Shards {
 
     /// Finds the holders of lost locks, for [`Self::lose_locks`].
     pub(crate) async fn holders_of(&self, lost: &[(InodeId, FileLock)]) -> Vec<(InodeId, FileLock, Holders)> {
-        let asked = lost.iter().map(|&(ino, lock)| LostLock { ino, handle: lock.handle, taker: Some(lock.pid) });
+        let asked = lost.iter().map(|&(ino, lock)| LostLock { ino, handle: lock.handle, taker: Some(lock.process()) });
         let holders = self.locks.fences.holders(asked.collect()).await;
         lost.iter().zip(holders).map(|(&(ino, lock), holders)| (ino, lock, holders)).collect()
     }

@@ -21,8 +21,7 @@ impl Filesystem {
         self.files.space_grant.keep_for_jobs(bytes);
     }
 
-    /// Space and inode counts. Space is that of the drives that are up, divided by the erasure code's overhead,
-    /// within the filesystem's capacity.
+    /// Space and inode counts. Space is what the writable placement groups can hold, within the filesystem's capacity.
     pub async fn statfs(&self) -> Result<Statfs, ClientError> {
         self.space.statfs().await
     }

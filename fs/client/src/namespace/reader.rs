@@ -91,6 +91,8 @@ impl NamespaceReader {
             if let Some(version) = dir {
                 self.prefetcher.state.names.lock().found(parent, version, found);
             }
+        } else if let (Some(None), Some(version)) = (target, dir) {
+            self.prefetcher.state.names.lock().not_found(parent, version);
         }
         match reply {
             MetaReply::Error(MetaError::Posix(errno)) => Err(errno.into()),

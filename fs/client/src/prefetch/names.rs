@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use forebay_cache::Target;
-use forebay_types::{Cred, InodeId, LeaseMode};
-use forebay_wire::meta::ReadOp;
+use forebay_cache::{Listing, Target};
+use forebay_types::{Cred, InodeId, LeaseMode, limits};
+use forebay_wire::meta::{DirEntry, ReadOp};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Prefetcher;
@@ -24,7 +24,7 @@ impl Prefetcher {
         // A contended directory has no lease.
         if cached.is_none() && leases.mode(dir) == Some(LeaseMode::Shared) {
             Box::pin(self.list_for_lookups(cred, dir)).await;
-            Box::pin(self.prefetch_names(cred, dir)).await;
+            Box::pin(self.prefetch_names(cred, dir, name)).await;
             cached = leases.name(dir, name);
         }
         if let Some(Some((ino, _))) = cached {
@@ -34,17 +34,38 @@ impl Prefetcher {
     }
 
     /// Starts a prefetch if one is due, and waits briefly for any in flight.
-    async fn prefetch_names(&self, cred: &Cred, dir: InodeId) {
+    async fn prefetch_names(&self, cred: &Cred, dir: InodeId, name: &[u8]) {
         let Some(attr) =
             self.shards.leases.attr(dir).filter(|_| self.shards.leases.has_lease_capacity(AttrPrefetch::Likely))
         else {
             return;
         };
-        let page = self.state.names.lock().missed(dir, attr.version);
-        if let Some(page) = page {
-            // Other callers wait for this page too, so it must survive this caller's cancellation.
+        let leases = &self.shards.leases;
+        let is_unanswered = || leases.name(dir, name).is_none();
+        let sweep = self.state.names.lock().sweeps(&attr, leases.now());
+        if let Some(goes_on) = sweep.filter(|_| leases.parts.home(dir) == dir) {
+            self.sweep(cred, dir, goes_on, is_unanswered).await;
+            if !is_unanswered() {
+                return;
+            }
+        }
+        let (lists_all, page) = {
+            let mut names = self.state.names.lock();
+            (names.lists_all(&attr), names.missed(dir, attr.version))
+        };
+        if lists_all || page.is_some() {
+            // Other callers wait for this prefetch too, so it must survive this caller's cancellation.
             let (this, cred) = (self.clone(), cred.clone());
-            tokio::spawn(async move { this.name_prefetch(cred, dir, page).await });
+            tokio::spawn(async move {
+                match page {
+                    Some(page) => this.name_prefetch(cred, dir, page).await,
+                    None => {
+                        this.list_all(cred, dir).await;
+                        this.state.names.lock().ended(dir, None);
+                    }
+                }
+                this.state.names.ended.notify_waiters();
+            });
         }
         let until = Instant::now() + WAIT;
         loop {
@@ -70,6 +91,24 @@ impl Prefetcher {
                 self.state.names.lock().ended(dir, None);
             }
         }
-        self.state.names.ended.notify_waiters();
+    }
+
+    /// Caches the complete listing of a directory or partition, unless it changes meanwhile.
+    async fn list_all(&self, cred: Cred, dir: InodeId) -> Option<()> {
+        let (mut all, mut first_version) = (Vec::<DirEntry>::new(), None);
+        loop {
+            let (after, limit) = (all.last().map_or(0, |entry| entry.cookie), limits::DIRENTS_PER_REPLY as u32);
+            let page = ReadOp::ReadPart { part: dir, after, below: u64::MAX, limit, with_attrs: false, held: false };
+            let ((entries, end), version) =
+                timeout(TIMEOUT, self.local.read_entries(&cred, dir, page)).await.ok()?.ok()?;
+            let version = version.filter(|version| *first_version.get_or_insert(*version) == *version)?;
+            self.state.listed(dir, &entries);
+            all.extend(entries);
+            if end {
+                let listing = Listing::new(cred, version, &all);
+                self.shards.leases.lock().learn_listing(dir, listing);
+                return Some(());
+            }
+        }
     }
 }

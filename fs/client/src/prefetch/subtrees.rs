@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use forebay_cache::TreeWalk;
 use forebay_types::{Cred, InodeId};
-use forebay_wire::meta::{MetaAnswer, MetaCall, MetaReply, ReadOp, SUBTREE_ENTRIES};
+use forebay_wire::meta::{DirEntry, MetaAnswer, MetaCall, MetaReply, ReadOp, SUBTREE_ENTRIES};
 use rustc_hash::FxHashMap;
 
 use super::Prefetcher;
@@ -67,13 +67,33 @@ impl Prefetcher {
         }
     }
 
-    async fn list_subtrees(&self, cred: &Cred, dirs: Vec<InodeId>) {
-        let Some(shard) = dirs.first().map(|dir| dir.shard()) else { return };
+    /// Lists the subtree of `dir` for a program that looks up its files by name, and if it `goes_on`, those that follow.
+    pub(super) async fn sweep(&self, cred: &Cred, dir: InodeId, goes_on: bool, is_needed: impl Fn() -> bool) {
+        let leases = &self.shards.leases;
+        // Such programs have many threads.
+        let _one_at_a_time = self.state.sequel.lock().await;
+        if !is_needed() {
+            return;
+        }
+        let mut dirs = if goes_on { self.state.subtrees.lock().upcoming(dir) } else { vec![dir] };
+        dirs.retain(|dir| !leases.delegations.has_directory(*dir) && leases.listing(*dir, cred).is_none());
+        let listings = self.list_subtrees(cred, dirs).await;
+        for (dir, entries) in &listings {
+            self.state.subtrees.lock().listed(*dir, entries);
+        }
+        self.state.names.lock().swept(&listings);
+    }
+
+    async fn list_subtrees(&self, cred: &Cred, dirs: Vec<InodeId>) -> Vec<(InodeId, Vec<DirEntry>)> {
+        let Some(shard) = dirs.first().map(|dir| dir.shard()) else { return Vec::new() };
         let op = ReadOp::ListSubtrees { dirs: dirs.clone() };
         let call = MetaCall::Read { fs: self.shards.fs, session: self.shards.session.id(), cred: cred.clone(), op };
         let (listings, grants) = match self.shards.call_in(RetryBudget::once(WAIT), shard, call, None).await {
             Ok(MetaAnswer { reply: MetaReply::Listings(listings), grants, .. }) => (listings, grants),
-            other => return tracing::debug!(%shard, ?other, "subtree prefetch failed"),
+            other => {
+                tracing::debug!(%shard, ?other, "subtree prefetch failed");
+                return Vec::new();
+            }
         };
         let versions = FxHashMap::from_iter(grants.iter().map(|grant| (grant.attr.ino, grant.attr.version)));
         for (dir, entries) in &listings {
@@ -82,5 +102,6 @@ impl Prefetcher {
             }
         }
         self.state.subtrees.lock().fetched(&dirs, &listings);
+        listings
     }
 }

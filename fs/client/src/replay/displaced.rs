@@ -164,6 +164,8 @@ async fn finish_all(fs: Filesystem) -> Result<(), ClientError> {
         fs.shards.log().send().await.or_else(only_timeout)?;
         fs.write_back.settle(file.ino).await.or_else(only_timeout)?;
         let found = Box::pin(give_name(&fs, &file)).await.or_else(|error| only_timeout(error).map(|()| None))?;
+        // It may have got its name in a delegated directory.
+        fs.shards.log().send().await.or_else(only_timeout)?;
         fs.files.open(file.ino);
         let _ = Box::pin(fs.release(file.ino)).await;
         if let Some(wanted) = &file.entry

@@ -31,11 +31,6 @@ const UNMEASURED_BYTES: u64 = 1 << 20;
 /// A read does not recall into this share of the hot tier, which stays free for writers.
 const WRITERS_PERCENT: u64 = 10;
 
-/// While space is reserved, other writers also leave this share of the drives, up to [`MARGIN_BYTES_PER_DRIVE`]. A drive
-/// reports the unused ends of its open segments as free, although only one class of data can use each.
-const MARGIN_PERCENT: u64 = 8;
-const MARGIN_BYTES_PER_DRIVE: u64 = 16 << 30;
-
 /// What a client knows of the unreserved space.
 #[derive(Default)]
 pub(crate) struct Unreserved {
@@ -184,10 +179,7 @@ impl SpaceMeter {
         if reserved == 0 {
             return Ok((u64::MAX, false));
         }
-        let (own, (drives, _)) = futures::try_join!(self.statfs(), self.unreserved_space())?;
-        let most = self.shards.cluster.map().await?.drives.len() as u64 * MARGIN_BYTES_PER_DRIVE;
-        let margin = (drives.total_bytes / 100 * MARGIN_PERCENT).min(most);
-        let room = own.free_bytes.min(drives.free_bytes.saturating_sub(margin)).saturating_sub(reserved);
+        let room = self.statfs().await?.free_bytes.saturating_sub(reserved);
         let unreported = self.unreserved.lock().unreported_bytes().max(self.files.dirty_bytes());
         Ok((room, room.saturating_sub(unreported) < len && self.shards.is_in_scratch(ino).await?))
     }

@@ -272,7 +272,7 @@ impl LockTable {
     fn must_wait(&self, inode: Inode, Waiter { lock, overtakes, .. }: &Waiter, before: usize) -> bool {
         let Some(file) = self.files.get(&inode) else { return false };
         let holds = *overtakes || self.processes.contains_key(&(lock.session, lock.pid));
-        let is_queued_behind = lock.pid != 0 && !holds;
+        let is_queued_behind = lock.process() != 0 && !holds;
         file.held.iter().any(|held| held.conflicts(lock))
             || (is_queued_behind && file.waiting.iter().take(before).any(|waiter| waiter.lock.conflicts(lock)))
     }

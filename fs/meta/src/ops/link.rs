@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use forebay_types::{Errno, FileKind, InodeId};
-use forebay_wire::meta::{LinkCount, MetaReply, Mutation, PeerAction};
+use forebay_wire::meta::{LinkEffect, MetaReply, Mutation, PeerAction};
 
 use crate::error::Fault;
 use crate::namespace::access::{self, WRITE};
@@ -39,7 +39,7 @@ pub(super) fn apply(
         // The client holds the file exclusively, and has checked that it can get this link.
         let kind = FileKind::Regular;
         dir::insert(tx, m.fs, &mut dir, name, ino, kind);
-        relink::note(tx, (parent, name), ino, LinkCount::Raised(dir.quota_dir));
+        relink::note(tx, (parent, name), ino, LinkEffect::Raised(dir.quota_dir));
         return Ok(Outcome::Done(MetaReply::Entry { ino, kind, attr: None, created: true }));
     }
     let id = txn::begin(tx)?;

@@ -1,9 +1,9 @@
 //! Renames an entry, replacing any entry with the new name. This takes one log entry if this shard has all the state
-//! involved, and a cross-shard transaction otherwise.
+//! involved, and a cross-shard transaction otherwise. A client's operation log leaves other shards' parts to [`relink`].
 
 use bytes::Bytes;
 use forebay_types::{Cred, Errno, FileKind, FsId, InodeId};
-use forebay_wire::meta::{MetaError, MetaReply, Mutation, RenameHow};
+use forebay_wire::meta::{LinkEffect, MetaError, MetaReply, MovedEntry, Mutation, RenameHow};
 
 use crate::error::Fault;
 use crate::namespace::access::{self, WRITE};
@@ -15,7 +15,7 @@ use crate::quota;
 use crate::record::Dentry;
 use crate::session::Outcome;
 use crate::tx::Tx;
-use crate::txn::{self, Plan, closing::expected_parts, moved::Moved, rename::Rename};
+use crate::txn::{self, Plan, closing::expected_parts, moved::Moved, relink, rename::Rename};
 
 /// A name in a directory.
 #[derive(Clone, Copy)]
@@ -78,7 +78,7 @@ pub(super) fn apply(
     how: RenameHow,
     expected: &[InodeId],
 ) -> Result<Outcome, Fault> {
-    let dir = dir::need_dir(tx, m.fs, from.dir, &m.cred)?;
+    let mut dir = dir::need_dir(tx, m.fs, from.dir, &m.cred)?;
     if name::check(from.name)? != NameKind::Plain || name::check(to.name)? != NameKind::Plain {
         return Err(if how == RenameHow::NoReplace { Errno::Exists } else { Errno::Busy }.into());
     }
@@ -89,6 +89,9 @@ pub(super) fn apply(
     }
     if to.dir == dentry.ino {
         return Err(Errno::Invalid.into());
+    }
+    if relink::is_uncounted(tx, from.dir, from.name) {
+        return Err(Errno::Stale.into());
     }
     access::need(&dir, &m.cred, WRITE)?;
     let owner = access::sticky_owner(&dir, &m.cred);
@@ -134,9 +137,24 @@ pub(super) fn apply(
             };
             if moved_known && target_known && (same_dir || can_move_locally(tx, m.fs, &dentry, from, to)?) {
                 at_once(tx, m, from, to, &dentry, &found, owner)?;
-                return notify_moved(tx, m, &dentry);
+                return notify_moved(tx, m, to, &dentry);
             }
         }
+    } else if is_logged(tx)
+        && owner.is_none()
+        && how != RenameHow::Exchange
+        && dentry.kind != FileKind::Directory
+        && to.dir.shard().0 < tx.shard_count
+    {
+        // The client holds the new parent too, and has checked that the file can get a name there that is free.
+        let (name, cred) = (to.name.clone(), m.cred.clone());
+        let entry = MovedEntry { name, ino: dentry.ino, kind: dentry.kind, quota_dir: dir.quota_dir, cred };
+        dir::remove(tx, m.fs, &mut dir, from.name, &dentry);
+        relink::note_move(tx, m.fs, (from.dir, from.name), to.dir, entry);
+        if dentry.ino.shard() == tx.me {
+            txn::peer::touch(tx, m.fs, dentry.ino)?;
+        }
+        return notify_moved(tx, m, to, &dentry);
     }
     let id = txn::begin(tx)?;
     dir::hold(tx, m.fs, from.dir, from.name, id);
@@ -152,9 +170,17 @@ pub(super) fn apply(
     txn::launch(tx, m, id, Plan::Rename(Box::new(plan)), first)
 }
 
+fn is_logged(tx: &Tx<'_>) -> bool {
+    tx.is_copy || tx.logged && tx.is_level_five
+}
+
 /// Finishes a rename whose entries have changed. If the inode is in another shard, updates its change time there.
-fn notify_moved(tx: &mut Tx<'_>, m: &Mutation, dentry: &Dentry) -> Result<Outcome, Fault> {
+fn notify_moved(tx: &mut Tx<'_>, m: &Mutation, to: Place<'_>, dentry: &Dentry) -> Result<Outcome, Fault> {
     if dentry.ino.shard() == tx.me {
+        return Ok(Outcome::Done(MetaReply::Done));
+    }
+    if is_logged(tx) {
+        relink::note(tx, (to.dir, to.name), dentry.ino, LinkEffect::Kept);
         return Ok(Outcome::Done(MetaReply::Done));
     }
     let id = txn::begin(tx)?;

@@ -124,7 +124,7 @@ fn one(tx: &mut Tx<'_>, m: &Mutation, ReplayedOp { logged, named, overlap }: &Re
     let find = |(parent, name): (InodeId, &[u8])| {
         Ok::<_, Fault>(dir::find(tx, m.fs, &dir::need_inode(tx, m.fs, parent)?, name)?.map(|found| found.ino))
     };
-    let victim = logged.op.victim().map(find).transpose()?.flatten();
+    let victim = logged.op.victim().filter(|(dir, _)| dir.shard() == tx.me).map(find).transpose()?.flatten();
     let moved = match &logged.op {
         MutateOp::Rename { parent, name, .. } => find((*parent, name))?,
         // Another session has removed it too.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use forebay_types::{Errno, FileKind, InodeId};
-use forebay_wire::meta::{LinkCount, MetaReply, Mutation, PeerAction};
+use forebay_wire::meta::{LinkEffect, MetaReply, Mutation, PeerAction};
 
 use crate::error::Fault;
 use crate::namespace::access::{self, WRITE};
@@ -35,7 +35,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, m: &Mutation, parent: InodeId, name: &Bytes
     if (tx.logged || tx.is_copy) && owner.is_none() {
         // The client holds the file exclusively, or has checked that this is its only link.
         dir::remove(tx, m.fs, &mut dir, name, &dentry);
-        relink::note(tx, (parent, name), dentry.ino, LinkCount::Lowered);
+        relink::note(tx, (parent, name), dentry.ino, LinkEffect::Lowered);
         return Ok(Outcome::Done(MetaReply::Done));
     }
     let id = txn::begin(tx)?;

@@ -1,4 +1,6 @@
-//! Reads of whole subtrees, for clients that walk or remove them. The leader then drops what it cannot lease.
+//! Reads of whole subtrees, for clients that walk, change or remove them. The leader then drops what it cannot lease.
+
+use std::collections::BTreeSet;
 
 use forebay_types::{FileKind, InodeId, limits};
 use forebay_wire::meta::{DelegatedDirectory, DirEntry, MetaReply, SUBTREE_ENTRIES};
@@ -29,8 +31,9 @@ impl Reader<'_> {
         mut visit: impl FnMut(InodeId) -> Result<Vec<InodeId>, Fault>,
     ) -> Result<(), Fault> {
         let (mut stack, mut left) = (Vec::from_iter(dirs.iter().rev().copied()), SUBTREE_ENTRIES);
+        let mut seen = BTreeSet::new();
         while let Some(ino) = stack.pop().filter(|_| left >= DOTS) {
-            if ino.shard() != self.tx.me {
+            if ino.shard() != self.tx.me || !seen.insert(ino) {
                 continue;
             }
             left -= DOTS;
@@ -61,12 +64,20 @@ impl Reader<'_> {
     }
 
     pub(super) fn delegate_subtrees(&self, dirs: &[InodeId], opens: &OpenTable) -> Result<MetaReply, Fault> {
+        let mut guesses = Vec::from_iter(dirs.iter().copied().filter(|ino| ino.shard() == self.tx.me));
+        guesses.truncate(limits::INODES_PER_ADOPTION);
+        self.tx.prefetch_inodes(self.fs, &guesses)?;
+        let (mut dirs, mut uid) = (Vec::new(), None);
+        for ino in guesses {
+            let dir = self.tx.inode(self.fs, ino)?.filter(|inode| inode.is_dir());
+            dirs.extend(dir.filter(|dir| *uid.get_or_insert(dir.attr.uid) == dir.attr.uid).map(|_| ino));
+        }
         let (mut found, mut bytes) = (Vec::new(), 0);
         let mut fits = |record: &[u8]| {
             bytes += record.len();
             bytes <= RECORD_BYTES
         };
-        self.walk(dirs, READ | WRITE | SEARCH, |dir| {
+        self.walk(&dirs, READ | WRITE | SEARCH, |dir| {
             let delegated = self.delegate(dir, None)?;
             if !fits(&delegated.inode) {
                 return Ok(Vec::new());

@@ -136,6 +136,10 @@ impl Snapshots {
         self.state(fs)?.pause
     }
 
+    pub fn has_pauses(&self) -> bool {
+        self.states.values().any(|state| state.pause.is_some())
+    }
+
     /// A filesystem's newest snapshot.
     pub fn newest(&self, fs: FsId) -> Option<FsId> {
         self.state(fs)?.cuts.last().map(|cut| cut.id)

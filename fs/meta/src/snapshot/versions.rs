@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use forebay_env::{Key, KvError, Pair};
-use forebay_types::{FsId, Location};
+use forebay_types::{FsId, InodeId, Location};
 
 use super::SnapshotState;
 use crate::data::stripes;
@@ -218,11 +218,16 @@ pub(crate) fn save(tx: &mut Tx<'_>) -> Result<(), Fault> {
     if !snapshots.has_cuts() {
         return Ok(());
     }
+    let reaped = match tx.reaped {
+        Some((fs, ino)) => Some((fs, ino, newest_with_version(tx, fs, ino)?)),
+        None => None,
+    };
     let mut written: Vec<(Key, bool, FsId)> = Vec::new();
     for (row, exists) in tx.written_keys().filter(|(row, _)| is_row(row) && !tx.repointed.contains(*row)) {
         let fs = key::fs_of(row);
         snapshots.need_readable(fs)?;
-        written.extend(snapshots.newest(fs).map(|newest| (row.clone(), exists, newest)));
+        let of_orphan = reaped.filter(|it| (it.0, it.1) == (fs, key::ino_of(row)));
+        written.extend(of_orphan.map_or(snapshots.newest(fs), |it| it.2).map(|newest| (row.clone(), exists, newest)));
     }
     for (row, exists, newest) in written {
         // `until` may be above the newest snapshot, if a newer one was deleted.
@@ -234,6 +239,17 @@ pub(crate) fn save(tx: &mut Tx<'_>) -> Result<(), Fault> {
         }
     }
     Ok(())
+}
+
+/// The newest snapshot that does not see an inode as it is now.
+fn newest_with_version(tx: &Tx<'_>, fs: FsId, ino: InodeId) -> Result<Option<FsId>, KvError> {
+    let row = tx.keys.inode(fs, ino);
+    for cut in tx.snapshots.state(fs).into_iter().flat_map(|state| state.cuts.iter().rev()) {
+        if !from_snapshot(tx.store(), &row, cut.id, 1)?.is_empty() {
+            return Ok(Some(cut.id));
+        }
+    }
+    Ok(None)
 }
 
 fn save_row(tx: &mut Tx<'_>, row: &[u8], until: FsId) -> Result<(), Fault> {

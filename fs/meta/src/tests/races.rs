@@ -72,12 +72,12 @@ fn a_repeated_reply_has_the_current_attributes() {
 
 /// The removal could take the directory away, with all work that the client has done in it.
 #[test]
-fn a_directory_is_not_delegated_while_a_removal_in_its_parent_is_in_flight() {
+fn a_directory_is_not_delegated_while_a_removal_of_its_name_is_in_flight() {
     let (mut world, mut table) = (World::new(1, 1), table());
-    table.begin_moving((FS, TOP));
+    table.begin_moving((FS, TOP), "dir".into());
     let delegate = ReadOp::Delegate { dir: world.mkdir(&Cred::ROOT, TOP, "dir", 0o755), known: None };
     assert_eq!(read(&mut world, &mut table, &delegate), None);
-    table.end_moving((FS, TOP));
+    table.end_moving((FS, TOP), b"dir");
     assert!(matches!(read(&mut world, &mut table, &delegate).unwrap().reply, MetaReply::Delegated(_)));
 }
 

@@ -17,7 +17,7 @@ use crate::key::{Keys, StatePrefix};
 use crate::namespace::access::Inherited;
 use crate::namespace::dir::{self, NewInode};
 use crate::record::Inode;
-use crate::touch::directory_of;
+use crate::touch::{directory_of, unlinked_by_step};
 use crate::tx::Tx;
 use crate::{
     Applied, Decision, Effect, Input, OpenTable, Placement, Progress, ReceiptKey, Shard, ShardConfig, TxnDriver, decide,
@@ -107,7 +107,10 @@ fn changes_its_directory_only(shard: &Shard<Arc<MemoryKv>>, step: &PeerStep, app
     };
     let is_directory = |ino| shard.attr(FS, ino).unwrap().is_some_and(|attr| attr.kind == FileKind::Directory);
     let mut directories = applied.changed.iter().map(|(_, ino)| *ino).filter(|ino| is_directory(*ino));
-    let other = directories.find(|ino| ![made, directory_of(&step.action)].contains(&Some(*ino)));
+    // The originator of a log's step has changed its own copies, and the step waits for other sessions' delegations.
+    let logged = if matches!(step.action, PeerAction::Relink { .. }) { unlinked_by_step(&step.action) } else { vec![] };
+    let other =
+        directories.find(|ino| ![made, directory_of(&step.action)].contains(&Some(*ino)) && !logged.contains(ino));
     assert_eq!(other, None, "{step:?} changes it");
 }
 

@@ -25,7 +25,7 @@ pub(crate) mod spread;
 pub(crate) mod unlink;
 
 use forebay_types::{Errno, FsId, InodeId, SessionId};
-use forebay_wire::meta::{MetaError, MetaReply, Mutation, PeerAction, TxnId};
+use forebay_wire::meta::{LinkChange, MetaError, MetaReply, Mutation, PeerAction, TxnId};
 use serde::{Deserialize, Serialize};
 
 use crate::entry::Effect;
@@ -204,10 +204,11 @@ pub(crate) fn is_done_locally(tx: &Tx<'_>, id: TxnId, step: u32) -> Result<bool,
     Ok(waiting(tx, id, step)?.is_some_and(|record| has_left(&record.plan)))
 }
 
-/// Whether a transaction that has locked a name here is a rename or a replacement. Only a rename locks another shard's.
+/// Whether a transaction that has locked a name here may move or replace it. Only a rename locks another shard's.
 pub(crate) fn moves_name(tx: &Tx<'_>, id: TxnId) -> Result<bool, Fault> {
     let own: Option<TxnRecord> = tx.get("transaction", &tx.keys.txn(id.number))?;
-    Ok(id.source != tx.me || own.is_some_and(|own| matches!(own.plan, Plan::Rename(_) | Plan::Replace(_))))
+    Ok(id.source != tx.me
+        || own.is_some_and(|own| matches!(own.plan, Plan::Rename(_) | Plan::Replace(_) | Plan::Relink(_))))
 }
 
 fn has_left(plan: &Plan) -> bool {
@@ -263,7 +264,7 @@ pub(crate) fn inodes(tx: &Tx<'_>, record: &TxnRecord) -> Result<Vec<InodeId>, Sh
     let of_steps = record.round.asks.iter().flat_map(|(_, action)| match action {
         PeerAction::DropLink { ino, .. } | PeerAction::SetPart { ino, .. } => vec![*ino],
         PeerAction::DropLinks { inodes } => inodes.clone(),
-        PeerAction::Relink { changes } => changes.iter().map(|change| change.ino).collect(),
+        PeerAction::Relink { changes } => changes.iter().flat_map(LinkChange::inodes).collect(),
         _ => Vec::new(),
     });
     Ok(of_plan.into_iter().chain(of_steps).collect())
@@ -305,7 +306,7 @@ fn proceed(tx: &mut Tx<'_>, record: &mut TxnRecord, replies: &[MetaReply]) -> Re
         Plan::Unlink(plan) => plan.answered(tx, fs, reply),
         Plan::Link(plan) => plan.answered(tx, fs, reply),
         Plan::Replace(plan) => plan.answered(tx, fs, reply),
-        Plan::Relink(plan) => plan.answered(tx, fs, &replies),
+        Plan::Relink(plan) => plan.answered(tx, fs, &record.round.asks, &replies),
         Plan::Rename(plan) => plan.answered(tx, fs, txn, &replies),
         Plan::Split(plan) => plan.answered(tx, fs, reply),
         Plan::Spread(plan) => plan.answered(tx, fs, reply),

@@ -203,7 +203,7 @@ fn revive(tx: &mut Tx<'_>, fs: FsId, txn: TxnId, ino: InodeId) -> Result<MetaRep
 }
 
 /// Updates the change time of a renamed inode, if it still exists.
-pub(super) fn touch(tx: &mut Tx<'_>, fs: FsId, ino: InodeId) -> Result<(), Fault> {
+pub(crate) fn touch(tx: &mut Tx<'_>, fs: FsId, ino: InodeId) -> Result<(), Fault> {
     if let Some(mut inode) = tx.inode(fs, ino)? {
         inode.attr.ctime = tx.now;
         tx.put_inode(fs, &mut inode);

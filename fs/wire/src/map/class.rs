@@ -81,9 +81,14 @@ impl ClusterMap {
         extent.location.stripe().map(|at| self.stripe_class(at.stripe))
     }
 
-    /// Whether a warm group is being given up, because all its drives are draining or have been removed.
+    /// Whether a drive or its host is draining, or has been removed.
+    pub fn drive_is_leaving(&self, id: DriveId) -> bool {
+        self.drive(id).is_none_or(|drive| drive.draining || self.host(drive.host).is_none_or(|host| host.draining))
+    }
+
+    /// Whether a warm group is being given up, because one of its drives is leaving and no other has taken that slot.
     pub fn is_retiring(&self, group: &PlacementGroup) -> bool {
-        group.class() == DriveClass::Warm && group.drives.iter().all(|id| self.drive(*id).is_none_or(|it| it.draining))
+        group.class() == DriveClass::Warm && group.drives.iter().any(|id| self.drive_is_leaving(*id))
     }
 }
 

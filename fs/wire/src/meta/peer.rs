@@ -268,27 +268,49 @@ pub enum PeerAction {
         owner: Option<u32>,
         content: ContentVersion,
     },
-    /// Change the link counts of files, in order, for the entries that a client's operation log has added and removed.
+    /// Change inodes, in order, for the entries that a client's operation log has added, moved and removed.
     /// Returns [`MetaReply::Logged`] with the refused changes. The originator keeps its leases.
     Relink { changes: Vec<LinkChange> },
 }
 
-/// The effect on a file of a logged `link` or `unlink` in a directory of another shard.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+/// The effect on an inode of a logged `link`, `unlink` or `rename` in a directory of another shard.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct LinkChange {
     pub ino: InodeId,
     /// When the operation ran.
     pub at: Timestamp,
-    pub count: LinkCount,
+    pub effect: LinkEffect,
 }
 
-/// How a link count changes.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub enum LinkCount {
+impl LinkChange {
+    /// The inode that it changes, and the file that it gives an entry.
+    pub fn inodes(&self) -> impl Iterator<Item = InodeId> {
+        let moved = if let LinkEffect::Entered(entry) = &self.effect { Some(entry.ino) } else { None };
+        [self.ino].into_iter().chain(moved)
+    }
+}
+
+/// How the inode changes.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum LinkEffect {
     /// The file has a new entry, in a directory with this quota directory.
     Raised(Option<InodeId>),
     /// It has lost one.
     Lowered,
-    /// The same batch adds the entry and removes it, so only the change time moves.
+    /// It is renamed, or the same batch adds the entry and removes it, so only the change time moves.
     Kept,
+    /// The directory gets an entry. If that name is taken, the entry gets its conflict name, and the change reports `Exists`.
+    Entered(Box<MovedEntry>),
+}
+
+/// The new entry of a file that a logged `rename` has moved to another shard's directory.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct MovedEntry {
+    pub name: Bytes,
+    pub ino: InodeId,
+    pub kind: FileKind,
+    /// The quota directory of its old parent. The new one must have the same.
+    pub quota_dir: Option<InodeId>,
+    /// The credentials of the rename's caller.
+    pub cred: Cred,
 }

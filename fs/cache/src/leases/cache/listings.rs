@@ -6,6 +6,7 @@ use bytes::Bytes;
 use forebay_meta::is_entry_name;
 use forebay_types::{Cred, FileKind, InodeId, LeaseMode};
 use forebay_wire::meta::DirEntry;
+use forebay_wire::meta::split::part_of;
 use rustc_hash::FxHashMap;
 
 use super::{LeaseCache, Nanos, Target};
@@ -16,7 +17,7 @@ const MAX_TARGET_BYTES: usize = 4 << 20;
 /// Once this many directories are in doubt, all are.
 const MAX_IN_DOUBT: usize = 1 << 16;
 
-/// All entries of a directory.
+/// All entries of a directory, or of one of its partitions.
 #[derive(Debug)]
 pub struct Listing {
     /// The shard has allowed this caller to read them.
@@ -100,19 +101,27 @@ impl LeaseCache {
         }
     }
 
-    fn valid_listing(&self, dir: InodeId, now: Nanos) -> Option<&Arc<Listing>> {
+    /// A valid listing, and the number of partitions if it is the first of several.
+    fn valid_listing(&self, dir: InodeId, now: Nanos) -> Option<(&Arc<Listing>, usize)> {
         let lease = self.valid_lease(dir, now).filter(|lease| lease.mode == LeaseMode::Shared)?;
-        self.listings.get(dir).filter(|listing| listing.version == lease.attr.version)
+        let listing = self.listings.get(dir).filter(|listing| listing.version == lease.attr.version)?;
+        Some((listing, lease.attr.parts.into()))
     }
 
     /// A directory's cached listing, if it is valid and was made for this caller.
     pub fn listing(&self, dir: InodeId, cred: &Cred, now: Nanos) -> Option<Arc<Listing>> {
-        self.valid_listing(dir, now).filter(|listing| listing.cred == *cred).cloned()
+        let (listing, parts) = self.valid_listing(dir, now)?;
+        (parts == 0 && listing.cred == *cred).then(|| listing.clone())
     }
 
     /// What a cached listing says about a name. Invalid names get their errors from the shard.
     pub(super) fn listed_name(&self, dir: InodeId, name: &[u8], now: Nanos) -> Option<Target> {
-        let Listing { entries, .. } = &**self.valid_listing(dir, now).filter(|_| is_entry_name(name))?;
+        let (listing, parts) = self.valid_listing(dir, now)?;
+        // The caller may not know the layout.
+        if !is_entry_name(name) || parts > 0 && part_of(name, parts) != 0 {
+            return None;
+        }
+        let entries = &listing.entries;
         Some(entries.binary_search_by(|entry| entry.0[..].cmp(name)).ok().map(|at| (entries[at].1, entries[at].2)))
     }
 

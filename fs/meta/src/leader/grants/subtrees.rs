@@ -4,7 +4,7 @@ use forebay_env::Kv;
 use forebay_types::{InodeId, Timestamp};
 use forebay_wire::meta::{DelegatedDirectory, DirEntry};
 
-use super::GrantBuilder;
+use super::{GrantBuilder, moving_inodes};
 use crate::error::ShardError;
 use crate::namespace::name::is_entry_name;
 
@@ -38,7 +38,8 @@ impl<K: Kv> GrantBuilder<'_, K> {
     ) -> Result<(), ShardError> {
         for mut directory in std::mem::take(directories) {
             let parent = self.shard.may_delegate(self.fs, directory.dir);
-            let is_at_rest = parent.is_ok_and(|parent| !self.table.is_moving((self.fs, parent)));
+            let moving = parent.map(|parent| moving_inodes(self.shard, self.table, self.fs, Some(parent)));
+            let is_at_rest = moving.is_ok_and(|moving| !moving.contains(&directory.dir));
             // A directory that the session already holds may have unsent changes.
             if is_at_rest && self.is_complete(directory.dir) && self.exclusive_or_nothing(directory.dir)? {
                 (directory.delegated.now, directory.delegated.era) = (wall, self.table.era());

@@ -55,6 +55,29 @@ fn deleting_a_snapshot_frees_what_only_it_holds() {
     world.check();
 }
 
+/// A new leader keeps all removed files for a while, and any leader those that are open.
+#[test]
+fn a_snapshot_keeps_no_file_that_was_removed_before_it() {
+    for has_earlier in [false, true] {
+        let mut world = World::new(1, 1);
+        let ino = world.create(&ROOT, InodeId::ROOT, "f", 0o644);
+        let stripe = write(&mut world, ino, 0, 100);
+        let earlier = has_earlier.then(|| take(&mut world, id(1)));
+        world.hosts[0].opens.opened(FS, forebay_types::SessionId(9), ino);
+        world.ok(&ROOT, S0, unlink("f"));
+        take(&mut world, id(2));
+        world.hosts[0].opens.end_session(forebay_types::SessionId(9));
+        world.submit(S0, crate::Input::Reap { fs: FS, ino });
+        assert_eq!(rows_of(&world, id(2)), rows_of(&world, FS));
+        if let Some(rows) = earlier {
+            assert_eq!((rows_of(&world, id(1)), record(&world, stripe).state), (rows, StripeState::Live));
+            delete(&mut world, id(1));
+        }
+        assert!(matches!(record(&world, stripe).state, StripeState::Garbage(_)));
+        world.check();
+    }
+}
+
 #[test]
 fn shared_data_is_not_defragmented() {
     let mut world = World::new(1, 1);
