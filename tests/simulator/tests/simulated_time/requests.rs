@@ -172,31 +172,26 @@ fn a_strided_reader_fetches_little_else_and_its_file_is_not_rewritten() {
             writer.fsync(ino).await.unwrap();
         }
         writer.unmount().await.unwrap();
-        // About one read in a hundred is hedged by chance, so the cheapest of three readers counts.
-        let (mut readers, mut least) = (Vec::new(), u64::MAX);
-        for name in ["first", "second", "third"] {
-            let options = ClientOptions { read_around_bytes: 64 << 20, ..ClientOptions::default() };
-            let fs = world.mount_delegating_with(name, options).await;
-            fs.open(&ROOT, ino, true, false).await.unwrap();
-            let before = counted(&world, stats::CHUNK_READ_BYTES).await;
-            for record in records_of(3) {
-                let pages = ByteRange::between(record.offset & !4095, record.end().next_multiple_of(4096));
-                fs.reads(1, ino, pages);
-                assert!(fs.read(ino, pages.offset, pages.len as u32).await.unwrap() == part(pages));
-            }
-            // Prefetches in the background count too.
-            sleep(Duration::from_millis(500)).await;
-            least = least.min(counted(&world, stats::CHUNK_READ_BYTES).await - before);
-            readers.push(fs);
+        let options = ClientOptions { read_around_bytes: 64 << 20, ..ClientOptions::default() };
+        let fs = world.mount_delegating_with("reader", options).await;
+        fs.open(&ROOT, ino, true, false).await.unwrap();
+        let before = counted(&world, stats::CHUNK_READ_BYTES).await;
+        for record in records_of(3) {
+            let pages = ByteRange::between(record.offset & !4095, record.end().next_multiple_of(4096));
+            fs.reads(1, ino, pages);
+            assert!(fs.read(ino, pages.offset, pages.len as u32).await.unwrap() == part(pages));
+            // Simulated threads run only while this one waits. A read that overtakes its prefetch is fetched twice.
+            sleep(Duration::from_millis(1)).await;
         }
-        let cost = least as f64 / (RECORDS / 8 * RECORD) as f64;
+        // Prefetches in the background count too.
+        sleep(Duration::from_millis(500)).await;
+        let fetched = counted(&world, stats::CHUNK_READ_BYTES).await - before;
+        let cost = fetched as f64 / (RECORDS / 8 * RECORD) as f64;
         assert!((1.0..=1.6).contains(&cost), "{cost:.3} bytes fetched for each byte read");
         // Longer than a closed file waits.
         sleep(Duration::from_secs(320)).await;
         assert_eq!(counted(&world, stats::PACKED_BYTES).await, 0);
-        for fs in readers {
-            fs.unmount().await.unwrap();
-        }
+        fs.unmount().await.unwrap();
         until("the file is defragmented", Duration::from_secs(10), async || {
             counted(&world, stats::PACKED_BYTES).await > 0
         })
