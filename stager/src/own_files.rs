@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use forebay_client::{ClientError, Cluster, Filesystem, Listing, unless_gone};
 use forebay_control::stager::Refusal;
@@ -25,6 +26,8 @@ use crate::perform::tasks::run_to_end;
 
 /// Transfers of all users that run at once. Each user has one of them.
 const TRANSFERS_AT_ONCE: usize = 8;
+/// How long a transfer waits for one of those to end.
+const SLOT_WAIT: Duration = Duration::from_secs(60);
 /// Entries per `readdir` request.
 const PAGE: u32 = 512;
 
@@ -91,7 +94,10 @@ impl OwnFiles {
         let turn = turn.lock_owned().await;
         // The mover goes on if the caller hangs up, so the turn must last as long.
         let running = tokio::spawn(async move {
-            let _turns = (turn, self.running.acquire().await);
+            let slot = tokio::time::timeout(SLOT_WAIT, self.running.acquire()).await.map_err(|_| {
+                refusal(8, "E-BUSY", format!("{TRANSFERS_AT_ONCE} other users are moving files; try again later"))
+            })?;
+            let _turns = (turn, slot);
             self.run(user, request).await
         });
         running.await.unwrap_or_else(|_| Err(refusal(8, "E-STOPPING", "the stager is stopping; try again".into())))

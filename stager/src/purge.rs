@@ -63,7 +63,7 @@ impl Purging {
                 PurgeRequest::Status => PurgeReply::Status(requests::status(&fs, caller).await?),
                 PurgeRequest::Due(which) => PurgeReply::Files(requests::due(&fs, caller, &which).await?),
                 PurgeRequest::Purged(which) => PurgeReply::Files(requests::purged(&fs, caller, &which).await?),
-                PurgeRequest::Restore(which) => PurgeReply::Restored(requests::restore(&fs, caller, &which).await?),
+                PurgeRequest::Restore(which) => PurgeReply::Restored(requests::restore(&fs, caller, &which, "").await?),
             })
         };
         self.fs.with_session(&path, serve).await

@@ -25,7 +25,7 @@ fn healthy() -> Status {
 
 fn space(percent: u64, window_s: Option<u64>) -> Capacity {
     let trend = window_s.map(|window_s| Trend { window_s, bytes_per_sec: 1.0, full_in_s: Some(1800) });
-    Capacity { total_bytes: 100, used_bytes: percent, free_bytes: 100 - percent, reserved_bytes: 0, trend }
+    Capacity { total_bytes: 100, used_bytes: percent, free_bytes: 100 - percent, trend, ..Capacity::default() }
 }
 
 #[track_caller]

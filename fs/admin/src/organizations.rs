@@ -20,7 +20,7 @@ pub fn list(policy: &AccessPolicy, status: &Status, only: Option<u32>) -> Vec<Or
             name: organization.name.clone(),
             capacity_bytes: organization.capacity_bytes,
             allocated_bytes: own().filter_map(|fs| fs.ownership.capacity_bytes).sum(),
-            hot_bytes: filesystems.iter().filter_map(|fs| fs.usage).map(|usage| usage.hot_bytes).sum(),
+            hot_bytes: filesystems.iter().map(|fs| Some(fs.usage?.hot_bytes)).sum(),
             filesystems,
             tiers: status.tiers.iter().filter(|tier| is_own(tier.id)).cloned().collect(),
         }

@@ -129,11 +129,14 @@ fn the_next_step_follows_the_hosts_and_sessions() {
 fn a_host_that_is_down_leads_no_shard() {
     let mut report = healthy(6, 4, 2);
     let before = crate::status::Status::of_cluster(&report);
-    let place = before.hosts.iter().position(|host| host.leads > 0).unwrap();
+    let place = before.hosts.iter().position(|host| host.leads > Some(0)).unwrap();
     assert_eq!(before.redundancy.unwrap().leaderless_shards, 0);
     report.map.hosts[place].state = HostState::Down;
     let after = crate::status::Status::of_cluster(&report);
-    assert_eq!((after.hosts[place].leads, after.redundancy.unwrap().leaderless_shards), (0, before.hosts[place].leads));
+    assert_eq!(
+        (after.hosts[place].leads, Some(after.redundancy.unwrap().leaderless_shards)),
+        (Some(0), before.hosts[place].leads)
+    );
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! `forebay block`: sparse files as block devices.
 //!
 //! A loop device does its I/O through an open file that holds an exclusive lock. So no other node can attach the image,
-//! and a node that has lost the lock in an outage gets `EIO`. `nbdkit` opens its file again for each client, so it serves
-//! such a loop device.
+//! and a node that has lost the lock in an outage gets `EIO`. `nbdkit` opens its file again for each client, so such a
+//! loop device holds the lock for it.
 
 mod metrics;
 mod nbd;

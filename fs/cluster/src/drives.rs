@@ -123,6 +123,12 @@ impl Cluster {
 
     /// Removes drives from the map and from the previous holders of moving slots.
     pub(crate) fn forget_drives(&mut self, drives: &BTreeSet<DriveId>) {
+        let emptied =
+            BTreeSet::from_iter(self.groups_on(drives).filter(|it| self.is_emptied(it, true)).map(|it| it.id));
+        // A move to a removed drive would never end.
+        for group in self.map.groups.iter_mut().filter(|group| emptied.contains(&group.id)) {
+            group.moves.retain(|slot| !drives.contains(&group.drives[usize::from(slot.index)]));
+        }
         self.map.drives.retain(|drive| !drives.contains(&drive.id));
         let left: BTreeSet<DriveId> = self.map.drives.iter().map(|drive| drive.id).collect();
         for slot in self.map.groups.iter_mut().flat_map(|group| &mut group.moves) {
@@ -138,37 +144,53 @@ impl Cluster {
         self.map.groups.iter().filter(move |group| drives.iter().any(|drive| group.is_held_by(*drive)))
     }
 
-    /// Returns the number of chunks on `drives`, or `None` if it is unknown for any of them. A report made under an
-    /// older map does not count, because the drive may have been written to since.
-    fn chunks_on(&self, drives: &BTreeSet<DriveId>) -> Option<u64> {
-        drives.iter().try_fold(0, |sum, id| {
-            let entry = self.map.drive(*id)?;
-            self.map.host(entry.host).filter(|host| host.state == HostState::Up)?;
-            self.reported_epochs.get(&entry.host).filter(|epoch| **epoch == self.map.epoch)?;
-            let stats = self.drives.get(&entry.host)?.iter().find(|stats| stats.drive == *id)?;
-            stats.failure.is_empty().then_some(sum + stats.chunks)
-        })
+    /// A working drive's report. One made under an older map does not count, because the drive may have been written to
+    /// since.
+    fn current_report(&self, id: DriveId) -> Option<&DriveStats> {
+        let entry = self.map.drive(id)?;
+        self.map.host(entry.host).filter(|host| host.state == HostState::Up)?;
+        self.reported_epochs.get(&entry.host).filter(|epoch| **epoch == self.map.epoch)?;
+        self.drives.get(&entry.host)?.iter().find(|stats| stats.drive == id && stats.failure.is_empty())
+    }
+
+    /// Whether a retiring group has no data left: its working drives have none, and the others are too few to hold a
+    /// stripe. With `force`, they may be as many as its parity.
+    fn is_emptied(&self, group: &PlacementGroup, force: bool) -> bool {
+        let mut unknown = 0;
+        for index in 0..group.drives.len() as u8 {
+            let present = group.holders(index).filter(|drive| self.map.drive(*drive).is_some());
+            let reports = Vec::from_iter(present.map(|drive| self.current_report(drive)));
+            if reports.iter().flatten().any(|stats| stats.groups.iter().any(|(pg, _)| *pg == group.id)) {
+                return false;
+            }
+            unknown += u8::from(reports.iter().any(Option::is_none));
+        }
+        self.map.is_retiring(group) && (unknown < group.geometry.data || force && unknown <= group.geometry.parity)
     }
 
     /// Returns the reason why `drives` cannot be removed, if any.
     pub(crate) fn stripes_on(&self, drives: &BTreeSet<DriveId>, force: bool) -> Option<String> {
-        self.groups_on(drives).next()?;
-        let chunks = self.chunks_on(drives);
+        let in_use = Vec::from_iter(self.groups_on(drives).filter(|group| !self.is_emptied(group, force)));
+        in_use.first()?;
+        let chunks = drives.iter().try_fold(0, |sum, id| Some(sum + self.current_report(*id)?.chunks));
         if chunks == Some(0) {
             return None;
-        }
-        if force {
-            return self.lost_without(drives);
         }
         let is_pending = |drive: &DriveEntry| {
             self.map.drive_is_up(drive.id) && self.reported_epochs.get(&drive.host) != Some(&self.map.epoch)
         };
+        if in_use.iter().all(|group| self.map.is_retiring(group)) && self.map.drives.iter().any(is_pending) {
+            return Some(REPORT_PENDING.into());
+        }
+        if force {
+            return self.lost_without(drives, &in_use);
+        }
         if drives.iter().filter_map(|id| self.map.drive(*id)).all(is_pending) {
             return Some(REPORT_PENDING.into());
         }
         let (it, is) = if drives.len() == 1 { ("it", "the drive") } else { ("its drives", "one of its drives") };
         let stuck: Vec<_> =
-            self.groups_on(drives).filter(|group| group.drives.iter().any(|drive| drives.contains(drive))).collect();
+            in_use.iter().filter(|group| group.drives.iter().any(|drive| drives.contains(drive))).collect();
         let what = match chunks {
             Some(chunks) => format!("{chunks} chunks are on {it}"),
             None => format!("the chunks on {it} are not known (the host is down, or {is} has failed)"),
@@ -178,9 +200,6 @@ impl Cluster {
             _ if stuck.iter().all(|group| self.map.is_retiring(group)) => {
                 "they are being rewritten to other drives: wait until 'forebay status' shows no REWRITE".into()
             }
-            _ if stuck.iter().all(|group| group.class() == DriveClass::Warm) => {
-                "no other warm drive can take them: add one, or drain all warm drives".into()
-            }
             n => format!("no other host can take them for {n} placement groups: add a host"),
         };
         Some(format!("{what}, and {why}. --force abandons them if all data can be read without them"))
@@ -188,8 +207,8 @@ impl Cluster {
 
     /// Returns the reason why removing `drives` could lose data, if any. A committed stripe has at least k+1 durable
     /// chunks, so k remain if all other drives of its group work and have all their chunks.
-    fn lost_without(&self, drives: &BTreeSet<DriveId>) -> Option<String> {
-        for group in self.groups_on(drives) {
+    fn lost_without(&self, drives: &BTreeSet<DriveId>, groups: &[&PlacementGroup]) -> Option<String> {
+        for group in groups {
             if group.geometry.parity == 0 {
                 return Some(format!("stripes written {} have no parity: they would be lost", group.geometry));
             }

@@ -1,18 +1,21 @@
 //! Grants space on the drives, so that a client can store every write that it has acknowledged.
 //!
 //! Sessions that hold a grant renew it every few seconds, and so tell a new leader. A mount's grant is also stored, and
-//! stays while its session is dormant, because its node may return with that much data.
+//! stays while its session is dormant, because its node may return with that much data. It is set aside once that node has
+//! mounted again.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use forebay_env::Batch;
-use forebay_types::{DriveId, HostId, SessionId, ShardId};
-use forebay_wire::chunk::DriveStats;
+use forebay_types::{Epoch, HostId, SessionId, ShardId};
 use forebay_wire::cluster::{ClusterError, ClusterReply};
+use forebay_wire::details::DriveSpace;
 use forebay_wire::grant::{SpaceGrant, SpaceRequest};
-use forebay_wire::map::ClusterMap;
+use forebay_wire::map::DriveClass;
+use forebay_wire::stats;
 
 use crate::Cluster;
+use crate::space::{usable_space, writable_bytes};
 
 /// A grant is at most this fraction of the unpromised space. The rest covers padding, and serves the other sessions.
 const PART: u64 = 4;
@@ -20,19 +23,21 @@ const PART: u64 = 4;
 const REPORT_DELAY_MS: u64 = 1_000;
 /// How long a measurement of the space is used.
 const MEASUREMENT_MS: u64 = 200;
-/// What the ends of 128 segments can waste. A drive with more segments wastes less than 1%.
-const SEGMENT_ENDS_BYTES: u64 = 34 << 20;
 
 /// The promises that the cluster group has made, in bytes of file data.
 #[derive(Default, Debug)]
 pub(crate) struct SpaceGrants {
     promises: BTreeMap<SessionId, u64>,
+    /// The promises to mounts that their nodes have replaced. They count again if such a mount returns after all.
+    set_aside: BTreeMap<SessionId, u64>,
     /// Stored bytes, by the time at which sessions have told of them.
     unreported: VecDeque<(u64, u64)>,
     /// The unwritten bytes that `fallocate` has reserved in each shard.
     pub reserved: BTreeMap<ShardId, u64>,
     /// When the drives' space was last measured, and the result.
     measured: Option<(u64, u64)>,
+    /// The same for the usable space of each class, with the map that it holds for.
+    usable: [Option<(u64, Epoch, DriveSpace)>; 2],
     /// When each host's last two reports have arrived.
     reports_ms: BTreeMap<HostId, [u64; 2]>,
 }
@@ -45,6 +50,7 @@ impl SpaceGrants {
     /// Drops the grants of all other sessions.
     pub fn retain(&mut self, is_live: impl Fn(SessionId) -> bool) {
         self.promises.retain(|session, _| is_live(*session));
+        self.set_aside.retain(|session, _| is_live(*session));
     }
 
     pub fn note_report(&mut self, now_ms: u64, host: HostId) {
@@ -62,6 +68,7 @@ impl SpaceGrants {
     fn grant(&mut self, now_ms: u64, room_bytes: u64, request: SpaceRequest) -> SpaceGrant {
         let SpaceRequest { session, demand, stored_bytes } = request;
         self.promises.remove(&session);
+        self.set_aside.remove(&session);
         match self.unreported.back_mut() {
             Some((at_ms, bytes)) if *at_ms == now_ms => *bytes = bytes.saturating_add(stored_bytes),
             _ => self.unreported.push_back((now_ms, stored_bytes)),
@@ -81,36 +88,48 @@ impl SpaceGrants {
     }
 }
 
-/// The free bytes of a drive that are certain to take chunks. Its report includes the unused end of each segment,
-/// which is up to a quarter of a very small drive.
-fn certain_bytes(map: &ClusterMap, drive: &DriveStats) -> u64 {
-    let margin = (drive.capacity_bytes / 10 * 3).min(SEGMENT_ENDS_BYTES).max(drive.capacity_bytes / 100);
-    drive.free_bytes.saturating_sub(map.settings.spare_bytes(drive.capacity_bytes) + margin)
-}
-
-/// Whether a drive has too little room for clients to be granted any.
-pub fn is_full(map: &ClusterMap, drive: &DriveStats) -> bool {
-    certain_bytes(map, drive) <= (drive.capacity_bytes / 50).min(2 << 20)
-}
-
-/// The file data that fits into the writable groups. Each group has an equal part of its drives, and takes stripes
-/// while a write quorum of them has space.
-fn room_bytes<'a>(map: &ClusterMap, drives: impl Iterator<Item = &'a DriveStats>) -> u64 {
-    let free: BTreeMap<DriveId, u64> = drives.map(|drive| (drive.drive, certain_bytes(map, drive))).collect();
-    let groups = || map.groups.iter().filter(|group| group.writable);
-    let mut slots: BTreeMap<DriveId, u64> = BTreeMap::new();
-    groups().flat_map(|group| &group.drives).for_each(|drive| *slots.entry(*drive).or_default() += 1);
-    let mut room = 0;
-    for group in groups() {
-        let mut parts: Vec<u64> =
-            group.drives.iter().map(|it| free.get(it).map_or(0, |free| free / slots[it])).collect();
-        parts.sort_unstable_by(|one, other| other.cmp(one));
-        room += parts.get(group.geometry.write_quorum() - 1).map_or(0, |part| part * u64::from(group.geometry.data));
-    }
-    room
-}
-
 impl Cluster {
+    /// Drops the grants of ended sessions, and sets aside those of replaced mounts.
+    pub(crate) fn review_grants(&mut self, now_ms: u64, stores: &mut Batch) {
+        let (grants, sessions) = (&mut self.grants, &mut self.sessions);
+        grants.retain(|session| sessions.get(session).is_some());
+        let returned = Vec::from_iter(grants.set_aside.extract_if(.., |id, _| !sessions.is_replaced(now_ms, *id)));
+        let replaced = Vec::from_iter(grants.promises.extract_if(.., |id, _| sessions.is_replaced(now_ms, *id)));
+        returned.iter().for_each(|(id, bytes)| sessions.note_grant(*id, *bytes, stores));
+        replaced.iter().for_each(|(id, _)| sessions.note_grant(*id, 0, stores));
+        grants.promises.extend(returned);
+        grants.set_aside.extend(replaced);
+    }
+
+    /// The bytes that are promised to silent sessions, which will not return them soon.
+    fn silent_bytes(&self, now_ms: u64) -> u64 {
+        let silent = self.grants.promises.iter().filter(|(id, _)| self.sessions.is_silent(now_ms, **id));
+        silent.map(|(_, bytes)| *bytes).fold(0, u64::saturating_add)
+    }
+
+    /// The leader's counters of promised space.
+    pub fn promise_counts(&self, now_ms: u64) -> [(&'static str, u64); 3] {
+        [
+            (stats::GRANTED_BYTES, self.grants.promises.values().copied().fold(0, u64::saturating_add)),
+            (stats::SILENT_GRANTED_BYTES, self.silent_bytes(now_ms)),
+            (stats::RESERVED_BYTES, self.grants.reserved.values().copied().fold(0, u64::saturating_add)),
+        ]
+    }
+
+    /// The usable space of a class of drives, less the grants of silent sessions.
+    pub(crate) fn space(&mut self, now_ms: u64, class: DriveClass) -> Option<DriveSpace> {
+        let is_recent = |it: &(u64, Epoch, DriveSpace)| now_ms < it.0 + MEASUREMENT_MS && it.1 == self.map.epoch;
+        if let Some((.., space)) = self.grants.usable[class as usize].filter(is_recent) {
+            return Some(space);
+        }
+        let mut space = usable_space(&self.map, class, self.drives.values().flatten())?;
+        if class == DriveClass::Hot {
+            space.free_bytes = space.free_bytes.saturating_sub(self.silent_bytes(now_ms));
+        }
+        self.grants.usable[class as usize] = Some((now_ms, self.map.epoch, space));
+        Some(space)
+    }
+
     pub(crate) fn grant_space(
         &mut self,
         now_ms: u64,
@@ -119,7 +138,7 @@ impl Cluster {
     ) -> Result<ClusterReply, ClusterError> {
         self.sessions.get(request.session).ok_or(ClusterError::SessionEnded { session: request.session })?;
         let recent = self.grants.measured.filter(|(at_ms, _)| now_ms < at_ms + MEASUREMENT_MS);
-        let measured = recent.unwrap_or_else(|| (now_ms, room_bytes(&self.map, self.drives.values().flatten())));
+        let measured = recent.unwrap_or_else(|| (now_ms, writable_bytes(&self.map, self.drives.values().flatten())));
         let mut up = self.map.hosts.iter().filter(|host| host.state == forebay_wire::map::HostState::Up);
         if recent.is_none() {
             self.grants.forget_reported(now_ms, up.clone().map(|host| host.id));

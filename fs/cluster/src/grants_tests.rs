@@ -83,19 +83,36 @@ fn a_new_leader_keeps_the_grant_of_a_mount_until_it_is_returned() {
     }
 }
 
-/// Balancing evens out the stored bytes, and can leave the drives with different numbers of slots.
 #[test]
-fn only_what_every_group_can_take_is_room() {
-    let mut map = crate::world::formed(4, &[1024 * MIB], "2+1");
-    let drives: Vec<DriveStats> = map.drives.iter().map(|drive| DriveStats::empty(drive.id, 1024 * MIB)).collect();
-    let room_mib = |map: &ClusterMap| room_bytes(map, drives.iter()) / MIB;
-    let even_mib = room_mib(&map);
-    assert_eq!(even_mib, certain_bytes(&map, &drives[0]) * 4 / 3 * 2 / MIB);
+fn a_node_that_mounts_again_returns_the_grants_of_its_silent_mounts() {
+    use forebay_wire::cluster::{AdminRequest, ClusterRequest};
 
-    let (from, to) = (drives[0].drive, drives[1].drive);
-    for group in map.groups.iter_mut().filter(|group| !group.drives.contains(&to)) {
-        *group.drives.iter_mut().find(|drive| **drive == from).unwrap() = to;
-    }
-    // Now every stripe has a chunk on that drive.
-    assert_eq!(room_mib(&map), even_mib * 3 / 4);
+    use crate::world::{GIB, World};
+    let mut world = World::new(3, &[GIB], "2+1");
+    world.ask(AdminRequest::CreateFs { name: "fs".into(), compression: Default::default() }).unwrap();
+    let mount = |world: &mut World, client: &str| {
+        let opened = world.request(ClusterRequest::OpenSession { client: client.into(), fs: "fs".into() });
+        let ClusterReply::Session { session, .. } = opened else { panic!("{opened:?}") };
+        world.request(ClusterRequest::KeepSession { session });
+        world.request(ClusterRequest::GrantSpace(SpaceRequest { session, demand: WRITE, stored_bytes: 0 }));
+        session
+    };
+    let free_after = |world: &mut World, seconds: u32, alive: &[SessionId]| {
+        for _ in 0..seconds {
+            alive.iter().for_each(|&session| drop(world.request(ClusterRequest::KeepSession { session })));
+            world.beat();
+        }
+        let ClusterReply::Space(Some(space)) = world.request(ClusterRequest::Space) else { panic!("no space") };
+        space.free_bytes
+    };
+    let all = free_after(&mut world, 0, &[]);
+    let (crashed, beside, other) = (mount(&mut world, "n1"), mount(&mut world, "n1"), mount(&mut world, "n2"));
+    assert_eq!(free_after(&mut world, 1, &[crashed]), all);
+    assert_eq!(free_after(&mut world, 40, &[beside]), all - 2 * WRITE.want_bytes, "a mount beside it proves nothing");
+    let next = mount(&mut world, "n1");
+    assert_eq!(free_after(&mut world, 1, &[beside, next]), all - WRITE.want_bytes);
+    let stored = Cluster::load(0, &world.kv).unwrap().unwrap();
+    assert_eq!(Vec::from_iter(stored.grants.promises.into_keys()), [beside, other, next]);
+    free_after(&mut world, 1, &[crashed]);
+    assert_eq!(world.cluster.promise_counts(0)[0].1, 4 * WRITE.want_bytes, "it was only paused");
 }

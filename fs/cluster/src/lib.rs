@@ -5,6 +5,7 @@
 //! threads: callers pass in milliseconds of a monotonic clock, and get back a batch of writes to store.
 //!
 //! * [`placement`] lays out placement groups, and `racks` limits what one rack holds.
+//! * `space` computes what those groups can hold, and `grants` promises it to sessions.
 //! * `hosts` adds and removes hosts, and places metadata replicas. From their [`LatencyStats`], it finds those that should
 //!   not lead shards.
 //! * `drives` adds and removes drives, judges their health, balances their fill, and checks the spare capacity.
@@ -43,6 +44,7 @@ pub mod recovery;
 mod sessions;
 mod settings;
 mod snapshots;
+mod space;
 mod tiers;
 mod upgrade;
 #[cfg(test)]
@@ -51,9 +53,8 @@ mod world;
 pub use access::{DOWNLOAD_TIER, LOST_KEY, SUSPENDED, SUSPENDED_CREDENTIALS, SUSPENDED_S3_KEYS};
 pub use cluster::{Caller, Cluster, HOST_TIMEOUT_MS, Outcome};
 pub use drives::REPORT_PENDING;
-pub use drives::spare_capacity::{RebuildShortfall, no_room};
+pub use drives::spare_capacity::{RebuildShortfall, check_drain, no_room};
 pub use form::{check_name, form, replica_count};
-pub use grants::is_full;
 pub use hosts::addresses::check_addresses;
 pub use hosts::latency::LatencyStats;
 pub use hosts::replicas::{metadata_is_fully_replicated, missing_hosts};
@@ -65,3 +66,4 @@ pub use records::{Table, form_at};
 pub use sessions::DORMANT_TIMEOUT_MS;
 pub use sessions::SESSION_TIMEOUT_MS;
 pub use snapshots::UPLOAD_JOB;
+pub use space::{is_full, usable_space};

@@ -172,7 +172,7 @@ fn warm_drives_have_their_own_groups_and_keep_their_slots_among_themselves() {
         assert!(group.drives.iter().all(|drive| map.drive_class(*drive) == group.class()), "{group:?}");
         assert!(!group.is_held_by(DriveId(8)) && (!group.writable || group.class() == DriveClass::Hot), "{group:?}");
     }
-    assert!(forebay_wire::details::DriveSpace::of(&map, &status.drives).unwrap().total_bytes < 7 * GIB);
+    assert!(crate::usable_space(&map, DriveClass::Hot, &status.drives).unwrap().total_bytes < 7 * GIB);
     assert!(world.ask(AdminRequest::SetGeometry("5+2".parse().unwrap())).is_err());
     assert_eq!(crate::Cluster::load_map(&world.kv).unwrap().as_ref(), Some(&map));
 }

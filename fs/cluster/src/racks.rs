@@ -92,7 +92,8 @@ pub fn racks_suffice(racks: &Racks, map: &ClusterMap, geometry: Geometry) -> boo
 /// get none are left alone.
 pub(crate) fn spread_groups(map: &mut ClusterMap, conditions: &Conditions<'_>) -> usize {
     let with_data = BTreeSet::from_iter(conditions.reports.values().flat_map(|stats| &stats.groups).map(|(pg, _)| *pg));
-    let room = MOVES_AT_ONCE.saturating_sub(map.groups.iter().map(|group| group.moves.len()).sum());
+    let moving = map.groups.iter().filter(|group| !conditions.stuck.contains(&group.id));
+    let room = MOVES_AT_ONCE.saturating_sub(moving.map(|group| group.moves.len()).sum());
     let (mut limits, mut targets, mut moved, since) = (BTreeMap::new(), None, 0, map.epoch.next());
     for at in 0..map.groups.len() {
         let group: &PlacementGroup = &map.groups[at];

@@ -2,7 +2,8 @@
 //!
 //! A drive is *lost* if it has been down for longer than the rebuild delay, if it or its host is draining, or if it has
 //! left the map. [`reassign`] gives each of its slots to a live drive on a host that has no other slot of the group;
-//! [`Targets`] chooses which. A slot that no drive can take stays where it is.
+//! [`Targets`] chooses which. A slot that no drive can take stays where it is. So does that of a draining warm drive
+//! unless another has room, because the rewrite then empties its group.
 //!
 //! The map records a slot's previous drives ([`SlotMove`]) until all shard leaders report that their chunks are on the
 //! new drive; see [`finish`]. If the new drive turns out to be full, [`redirect`] moves the slot to another drive, or
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use forebay_types::{DriveId, Epoch, HostId, PgId, ShardId};
 use forebay_wire::cluster::{RebuildStatus, SlotProgress, Waiting, WaitsFor};
-use forebay_wire::map::{ClusterMap, HostState, PlacementGroup, SlotMove};
+use forebay_wire::map::{ClusterMap, DriveClass, HostState, PlacementGroup, SlotMove};
 
 use crate::placement::targets::{Conditions, Targets};
 
@@ -51,6 +52,11 @@ fn is_retired(map: &ClusterMap, group: &PlacementGroup) -> bool {
     map.is_retiring(group) && members(map, group).next().is_none()
 }
 
+/// Whether the rewrite empties a group for as long as this drive has one of its slots.
+pub(crate) fn is_given_up(map: &ClusterMap, group: &PlacementGroup, drive: DriveId) -> bool {
+    group.class() == DriveClass::Warm && map.drive_is_leaving(drive)
+}
+
 /// Gives each slot of a lost drive to an eligible drive, if there is one, and returns the number reassigned.
 pub(crate) fn reassign(map: &mut ClusterMap, is_lost: &dyn Fn(DriveId) -> bool, conditions: &Conditions<'_>) -> usize {
     let (since, mut targets, mut given) = (map.epoch.next(), None, 0);
@@ -61,6 +67,9 @@ pub(crate) fn reassign(map: &mut ClusterMap, is_lost: &dyn Fn(DriveId) -> bool, 
             }
             let targets = targets.get_or_insert_with(|| Targets::new(map, conditions));
             let Some(target) = targets.best(map, (at, index), is_lost) else { continue };
+            if !target.has_room && is_given_up(map, &map.groups[at], map.groups[at].drives[index]) {
+                continue;
+            }
             give(&mut map.groups[at], index, target.drive, since);
             targets.note(map, (at, index));
             given += 1;
@@ -87,7 +96,7 @@ fn redirect(
         let back = || {
             let drive = *map.groups[at].moving(slot)?.from.first()?;
             let beside = others(&members(map, &map.groups[at]).collect::<Vec<_>>(), index);
-            let is_there = map.drive_takes_new(drive) && !is_lost(drive);
+            let is_there = map.drive_takes_new(drive) && !is_lost(drive) || is_given_up(map, &map.groups[at], drive);
             (is_there && !beside.contains(&map.drive(drive)?.host)).then_some(drive)
         };
         let tight = best.filter(|best| best.fits == Some(true)).map(|best| best.drive);
@@ -237,6 +246,14 @@ impl Rebuilds {
         stalled.map(|(group, slot)| (group.id, slot.index)).collect()
     }
 
+    /// Returns the groups with a lost drive that none can replace, or with a move that has stalled.
+    pub fn stuck_groups(&self, now_ms: u64, map: &ClusterMap) -> BTreeSet<PgId> {
+        let lost = self.lost(now_ms, map);
+        let waiting = map.groups.iter().filter(|group| group.drives.iter().any(|drive| lost.contains(drive)));
+        let stalled = self.standing.iter().filter(|(_, (_, since_ms))| since_ms + STALLED_AFTER_MS <= now_ms);
+        waiting.map(|group| group.id).chain(stalled.map(|(slot, _)| slot.0)).collect()
+    }
+
     /// Returns a copy of the map in which hosts that have been down for the rebuild delay are marked as draining.
     pub fn without_lost_hosts(&self, now_ms: u64, map: &ClusterMap) -> ClusterMap {
         let mut map = map.clone();
@@ -254,8 +271,7 @@ impl Rebuilds {
 
     /// Returns the time left until a drive counts as lost, or `None` if it is up and not draining.
     fn left_ms(&self, now_ms: u64, map: &ClusterMap, drive: DriveId) -> Option<u64> {
-        let Some(entry) = map.drive(drive) else { return Some(0) };
-        if entry.draining || map.host(entry.host).is_none_or(|host| host.draining) {
+        if map.drive_is_leaving(drive) {
             return Some(0);
         }
         let since = self.away_since_ms.get(&drive)?;

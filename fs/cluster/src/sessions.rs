@@ -50,6 +50,8 @@ struct Live {
     persistence: Persistence,
     /// At least its grant of space, if it is kept.
     granted_bytes: u64,
+    /// Whether its node has mounted the filesystem again since the last renewal.
+    has_successor: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,9 +67,12 @@ impl Live {
     }
 
     fn is_late(&self, now_ms: u64) -> bool {
-        !self.is_heard
-            || self.persistence == Persistence::Dormant
-            || now_ms > self.renewed_ms + SESSION_TIMEOUT_MS * 2 / 5
+        !self.is_heard || self.is_silent(now_ms)
+    }
+
+    /// Whether it has missed a renewal.
+    fn is_silent(&self, now_ms: u64) -> bool {
+        self.persistence == Persistence::Dormant || now_ms > self.renewed_ms + SESSION_TIMEOUT_MS * 2 / 5
     }
 
     fn set_persistence(&mut self, id: SessionId, persistence: Persistence, stores: &mut Batch) {
@@ -120,6 +125,7 @@ impl Sessions {
                     is_of_host,
                     persistence,
                     granted_bytes,
+                    has_successor: false,
                 },
             );
         }
@@ -148,6 +154,7 @@ impl Sessions {
                 is_of_host: false,
                 persistence: Persistence::Plain,
                 granted_bytes: 0,
+                has_successor: false,
             },
         );
         id
@@ -156,11 +163,26 @@ impl Sessions {
     /// Renews a session, which with `keep` is kept from now on. Returns `false` if it has ended.
     pub fn renew(&mut self, now_ms: u64, id: SessionId, keep: bool, stores: &mut Batch) -> bool {
         let Some(session) = self.live.get_mut(&id) else { return false };
-        (session.renewed_ms, session.is_heard) = (now_ms, true);
+        (session.renewed_ms, session.is_heard, session.has_successor) = (now_ms, true, false);
+        let new_mount = (keep && session.persistence == Persistence::Plain).then(|| session.stored.clone());
         if keep || session.persistence == Persistence::Dormant {
             session.set_persistence(id, Persistence::Kept, stores);
         }
+        if let Some(mount) = new_mount {
+            for (earlier, session) in self.live.range_mut(..id) {
+                session.has_successor |= earlier.credential() == id.credential() && session.stored == mount;
+            }
+        }
         true
+    }
+
+    pub fn is_silent(&self, now_ms: u64, id: SessionId) -> bool {
+        self.live.get(&id).is_some_and(|session| session.is_silent(now_ms))
+    }
+
+    /// Whether a mount is silent, although its node has reached the cluster to mount again. It has then died.
+    pub fn is_replaced(&self, now_ms: u64, id: SessionId) -> bool {
+        self.live.get(&id).is_some_and(|session| session.has_successor && session.is_silent(now_ms))
     }
 
     /// Stores a kept session's grant with some headroom, so that most renewals write nothing.

@@ -1,16 +1,18 @@
 //! Changes of the cluster's settings and of its erasure code.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use forebay_env::Batch;
-use forebay_types::Geometry;
+use forebay_types::{Geometry, PgId};
 use forebay_wire::cluster::{ClusterError, ClusterReply};
 use forebay_wire::details::BackgroundWork;
-use forebay_wire::map::{DriveClass, DriveEntry, Settings};
+use forebay_wire::map::{ClusterMap, DriveClass, Settings};
 
 use crate::Cluster;
 use crate::form::replica_count;
+use crate::placement::{groups_for_rewrites, regroup_in};
 use crate::racks::racks_suffice;
+use crate::space::{slot_counts, usable_space};
 
 /// Upper limit of the spare setting. Rebuilding one of several hosts never needs more than half of a drive.
 const MAX_SPARE_PERCENT: u8 = 50;
@@ -105,7 +107,6 @@ impl Cluster {
                 code.width()
             ));
         }
-        self.check_room(code, &drives)?;
         let warm: Vec<_> = map.drives_of(DriveClass::Warm).filter(|drive| map.drive_takes_new(drive.id)).collect();
         let hosts = BTreeSet::from_iter(warm.iter().map(|drive| drive.host)).len();
         if (1..code.width()).contains(&hosts) {
@@ -114,32 +115,39 @@ impl Cluster {
                 code.width()
             ));
         }
-        self.check_room(code, &warm)
+        let mut then = ClusterMap { geometry: code, ..map.clone() };
+        regroup_in(&mut then, racks);
+        DriveClass::ALL.into_iter().try_for_each(|class| self.check_room(&then, class))
     }
 
-    /// Checks that the data of some drives still fits on them with another code.
-    fn check_room(&self, code: Geometry, drives: &[&DriveEntry]) -> Result<(), String> {
-        let map = &self.map;
-        let (mut now_bytes, mut then_bytes, mut usable_bytes) = (0, 0, 0);
-        for drive in drives {
-            let mut reports = self.drives.get(&drive.host).into_iter().flatten();
-            let stats = reports.find(|stats| stats.drive == drive.id);
-            let stats = stats.ok_or_else(|| format!("{} has not reported its space yet: try again", drive.id))?;
-            usable_bytes += u128::from(stats.capacity_bytes - map.settings.spare_bytes(stats.capacity_bytes));
-            for (group, bytes) in stats.groups.iter().filter_map(|(pg, bytes)| Some((map.group(*pg)?, *bytes))) {
-                let data_bytes = u128::from(bytes) * u128::from(group.geometry.data) / group.geometry.width() as u128;
-                now_bytes += u128::from(bytes);
-                then_bytes += data_bytes * code.width() as u128 / u128::from(code.data);
-            }
+    /// Checks that the data of a class still fits once all of it is in the groups that take new stripes in `then`.
+    fn check_room(&self, then: &ClusterMap, class: DriveClass) -> Result<(), String> {
+        let (map, reports) = (&self.map, self.drives.values().flatten());
+        let reported = BTreeSet::from_iter(reports.clone().map(|stats| stats.drive));
+        if let Some(drive) = map.drives_of(class).find(|it| map.drive_takes_new(it.id) && !reported.contains(&it.id)) {
+            return Err(format!("{} has not reported its space yet: try again", drive.id));
         }
-        let percent = then_bytes * 100 / usable_bytes.max(1);
-        if then_bytes > now_bytes && percent > CONVERTED_PERCENT_MAX {
-            return Err(format!(
-                "the data would fill {percent} % of the drives, and at most {CONVERTED_PERCENT_MAX} % is allowed: add \
-                 drives or remove files"
-            ));
+        let mut slot_bytes: BTreeMap<PgId, u64> = BTreeMap::new();
+        for &(pg, bytes) in reports.clone().flat_map(|stats| &stats.groups) {
+            slot_bytes.entry(pg).and_modify(|known| *known = bytes.max(*known)).or_insert(bytes);
         }
-        Ok(())
+        let of_class = slot_bytes.iter().filter_map(|(pg, bytes)| Some((map.group(*pg)?, u128::from(*bytes))));
+        let of_class = of_class.filter(|(group, _)| group.class() == class);
+        let data_bytes: u128 = of_class.map(|(group, bytes)| bytes * u128::from(group.geometry.data)).sum();
+        let total = |map: &ClusterMap| usable_space(map, class, reports.clone()).map_or(0, |space| space.total_bytes);
+        let percent = data_bytes * 100 / u128::from(total(then).max(1));
+        // Layouts of equally efficient codes differ a little.
+        if percent <= CONVERTED_PERCENT_MAX || total(then) >= total(map) / 100 * 99 {
+            return Ok(());
+        }
+        let slots = slot_counts(&groups_for_rewrites(then, class));
+        let drives = slots.iter().filter_map(|(drive, slots)| Some((map.drive(*drive)?, *slots)));
+        let first = drives.min_by_key(|(drive, slots)| drive.capacity_bytes / slots);
+        let host = first.and_then(|(drive, _)| map.host(drive.host)).map_or("", |host| &host.name);
+        Err(format!(
+            "the data would fill {percent} % of the usable space of the {class} drives, and at most \
+             {CONVERTED_PERCENT_MAX} % is allowed: add drives, first to host {host}, or remove files"
+        ))
     }
 }
 

@@ -1,6 +1,6 @@
 use forebay_wire::cluster::AdminRequest;
 
-use crate::world::{GIB, World};
+use crate::world::{GIB, World, host};
 
 fn set(world: &mut World, code: &str) -> Result<(), String> {
     world.ask(AdminRequest::SetGeometry(code.parse().unwrap()))
@@ -32,7 +32,7 @@ fn a_code_that_cannot_work_is_refused() {
         ("8+2", "it needs 10 hosts"),
         ("4+5", "it needs 11 hosts"),
         ("6+2", "a rack could no longer fail"),
-        ("4+3", "the data would fill 93 % of the drives"),
+        ("4+3", "the data would fill 96 % of the usable space"),
     ] {
         let refusal = set(&mut world, code).unwrap_err();
         assert!(refusal.contains(cause), "{refusal}");
@@ -40,4 +40,17 @@ fn a_code_that_cannot_work_is_refused() {
     set(&mut world, "4+2").unwrap();
     assert_eq!(*world.map(), before);
     set(&mut world, "6+3").unwrap();
+}
+
+/// The drives together have room, but every stripe of the wider code needs the small hosts.
+#[test]
+fn a_code_that_would_overfill_some_hosts_is_refused() {
+    let mut world = World::new(6, &[100 * GIB], "4+2");
+    world.fill(50);
+    for number in 7..=10 {
+        world.ask(AdminRequest::AddHost(host(number, &[20 * GIB]))).unwrap();
+    }
+    world.settle();
+    let refusal = set(&mut world, "8+2").unwrap_err();
+    assert!(refusal.contains("first to host h7"), "{refusal}");
 }

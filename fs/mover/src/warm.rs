@@ -99,6 +99,11 @@ impl<'a> Migration<'a> {
         !self.kept.is_empty()
     }
 
+    /// The stripes in which data has stayed. A later call does not repeat them.
+    pub fn take_kept(&mut self) -> BTreeSet<StripeId> {
+        std::mem::take(&mut self.kept).into_keys().collect()
+    }
+
     /// Moves the queued data, and returns the number of files of which nothing has stayed.
     pub async fn flush(&mut self) -> Result<u64, TierError> {
         let queued = std::mem::take(&mut self.queued);
@@ -119,7 +124,7 @@ impl<'a> Migration<'a> {
                 files.remove(ino);
             }
             sharers += users.len();
-            if sharers <= SHARERS_MAX || self.kept.is_empty() {
+            if sharers <= SHARERS_MAX || self.kept.is_empty() || self.to == DriveClass::Hot {
                 self.kept.insert(stripe, users);
             }
         }
@@ -143,7 +148,10 @@ impl<'a> Migration<'a> {
             let all = async move {
                 let (mut bytes, mut kept) = (0, Vec::new());
                 loop {
-                    let moved = match ask_leader(work, &request).await {
+                    // A recall waits for an election, because its only other way is to copy shared data.
+                    let ask = || ask_leader(work, &request);
+                    let reply = if request.to == DriveClass::Hot { work.retry(ask).await } else { ask().await };
+                    let moved = match reply {
                         Ok(moved) => moved,
                         Err(error) => return (bytes, Err(error)),
                     };

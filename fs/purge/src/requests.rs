@@ -4,8 +4,8 @@
 use std::collections::{BTreeSet, HashMap};
 
 use forebay_client::{ClientError, Filesystem};
-use forebay_types::{Attr, Cred, Errno, InodeId};
-use forebay_wire::meta::{NewNode, RenameHow};
+use forebay_types::{Attr, Cred, Errno, FileKind, InodeId};
+use forebay_wire::meta::{NewNode, RenameHow, SetAttr};
 use forebay_wire::purge::{FileList, ListedFile, PurgePolicy, PurgeStatus, Restored, Selection};
 
 use crate::clock::{Clock, Reading};
@@ -100,7 +100,9 @@ impl<'a> Selected<'a> {
         let Some((batch, page)) = self.pages.pop() else { return Ok(None) };
         let mut entries = Vec::new();
         for entry in self.store.entries(page).await? {
-            let is_named = self.paths.is_empty() || self.paths.iter().any(|top| is_within(&entry.path, top));
+            // A name that is not UTF-8 is given as the lists show it.
+            let shown = String::from_utf8_lossy(&entry.path);
+            let is_named = self.paths.is_empty() || self.paths.iter().any(|top| is_within(shown.as_bytes(), top));
             if is_named && self.is_visible(split(&entry.path).0).await? {
                 entries.push(entry);
             }
@@ -177,14 +179,21 @@ pub async fn purged(fs: &Filesystem, caller: &Cred, selection: &Selection) -> Re
     Ok(list)
 }
 
-/// Moves purged files back. Of several with one path, the newest returns. Nothing is replaced.
-pub async fn restore(fs: &Filesystem, caller: &Cred, selection: &Selection) -> Result<Restored, ClientError> {
+/// Moves purged files back, or to their paths `below` another directory. Of several with one path, the newest returns.
+/// Nothing is replaced.
+pub async fn restore(
+    fs: &Filesystem,
+    caller: &Cred,
+    selection: &Selection,
+    below: &str,
+) -> Result<Restored, ClientError> {
     let mut done = Restored::default();
     let Some(mut selected) = Selected::new(fs, caller, (selection, Stage::Purged)).await? else { return Ok(done) };
     while let Some((batch, entries)) = selected.next().await? {
         for entry in &entries {
             let Some((bin, file)) = selected.store.find_kept(&batch, entry).await? else { continue };
-            match put_back(fs, caller, entry, (bin, &file)).await {
+            let placed = Entry { path: [below.as_bytes(), &entry.path].concat(), ..entry.clone() };
+            match put_back(fs, caller, &placed, (bin, &file)).await {
                 Ok(()) => done.restored.add(1, entry.bytes),
                 Err(error @ ClientError::Posix(_)) => {
                     done.failed.add(1, entry.bytes);
@@ -208,20 +217,45 @@ pub(crate) async fn put_back(
     let ((path, name), (_, kept_as)) = (split(&entry.path), entry.kept_at.as_ref().ok_or(Errno::NoEntry)?);
     let mut dir = entry.dir;
     if unless_gone(resolve(fs, caller, path).await)? != Some(dir) {
-        // Another directory may belong to anyone, so the file goes only where its owner could create it.
-        let owner =
-            if caller.uid == 0 { Cred { uid: file.uid, gid: file.gid, groups: Vec::new() } } else { caller.clone() };
-        dir = InodeId::ROOT;
-        for name in names_of(path) {
-            // The removed directory may have been private.
-            dir = fs.make_dir(&owner, dir, name, 0o700).await?.ino;
-        }
-        fs.create(&owner, dir, name, NewNode::File, 0o600, true).await?;
-        fs.unlink(&ROOT, dir, name).await?;
+        dir = if caller.uid == 0 {
+            make_path_as_root(fs, file, (path, name)).await?
+        } else {
+            make_path(fs, caller, (path, name)).await?
+        };
     }
     // The directory may have got another quota meanwhile.
     for ino in [bin, file.ino] {
         fs.quota().charge_like(ino, dir).await?;
     }
     fs.rename(&ROOT, (bin, kept_as.as_bytes()), (dir, name), RenameHow::NoReplace).await
+}
+
+/// Returns the directory at `path` if `owner` could create `name` in it. The removed directories may have been private.
+async fn make_path(fs: &Filesystem, owner: &Cred, (path, name): (&[u8], &[u8])) -> Result<InodeId, ClientError> {
+    let mut dir = InodeId::ROOT;
+    for name in names_of(path) {
+        dir = fs.make_dir(owner, dir, name, 0o700).await?.ino;
+    }
+    fs.create(owner, dir, name, NewNode::File, 0o600, true).await?;
+    fs.unlink(&ROOT, dir, name).await.map(|_| dir)
+}
+
+/// Also makes the directories that the file's owner could not, and gives them to that owner. Another user may have put a
+/// directory there to get at the file, so that one is used only if the owner could create the file in it.
+async fn make_path_as_root(fs: &Filesystem, file: &Attr, (path, name): (&[u8], &[u8])) -> Result<InodeId, ClientError> {
+    let mut dir = fs.getattr(InodeId::ROOT).await?;
+    for name in names_of(path) {
+        dir = match fs.lookup(&ROOT, dir.ino, name).await {
+            Err(ClientError::Posix(Errno::NoEntry)) => {
+                let made = fs.mkdir(&ROOT, dir.ino, name, 0o700).await?.ino;
+                fs.set(&ROOT, made, SetAttr { uid: Some(file.uid), gid: Some(file.gid), ..SetAttr::default() }).await?
+            }
+            Ok(found) if found.kind != FileKind::Directory => return Err(Errno::NotDirectory.into()),
+            found => found?,
+        };
+    }
+    if [0, file.uid].contains(&dir.uid) {
+        return Ok(dir.ino);
+    }
+    make_path(fs, &Cred { uid: file.uid, gid: file.gid, groups: Vec::new() }, (path, name)).await
 }

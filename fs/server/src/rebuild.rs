@@ -47,6 +47,8 @@ type SlotKey = (ShardId, PgId, u8, Epoch);
 #[derive(Default)]
 pub(crate) struct Rebuilds {
     slots: Mutex<BTreeMap<SlotKey, SlotProgress>>,
+    /// The slots that are complete, or on which a pass has failed.
+    tried: Mutex<BTreeSet<SlotKey>>,
     lacking: Mutex<BTreeMap<ShardId, u64>>,
     /// The degraded stripes that the last pass has found beyond repair.
     lost: Mutex<BTreeMap<ShardId, u64>>,
@@ -86,7 +88,21 @@ impl Rebuilds {
             whole: false,
             reason: String::new(),
         };
-        change(self.slots.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_insert_with(new));
+        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let slot = slots.entry(key).or_insert_with(new);
+        change(slot);
+        if slot.whole || !slot.reason.is_empty() {
+            self.tried.lock().unwrap_or_else(PoisonError::into_inner).insert(key);
+        }
+    }
+
+    /// Whether the shards in `led` are rebuilding slots of a drive that is down or draining. Other background work waits
+    /// for that, but not for a move that is stuck.
+    pub fn is_busy(&self, map: &ClusterMap, led: &[ShardId]) -> bool {
+        let tried = self.tried.lock().unwrap_or_else(PoisonError::into_inner);
+        let moves = map.groups.iter().flat_map(|group| group.moves.iter().map(|slot| (group.id, slot)));
+        let mut rebuilds = moves.filter(|(_, slot)| slot.from.first().is_none_or(|drive| !map.drive_takes_new(*drive)));
+        rebuilds.any(|(pg, slot)| led.iter().any(|shard| !tried.contains(&(*shard, pg, slot.index, slot.since))))
     }
 
     fn is_whole(&self, key: SlotKey) -> bool {
@@ -105,6 +121,7 @@ impl Rebuilds {
         let moving: BTreeSet<(PgId, u8, Epoch)> = moves.collect();
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         slots.retain(|(_, pg, index, since), _| moving.contains(&(*pg, *index, *since)));
+        self.tried.lock().unwrap_or_else(PoisonError::into_inner).retain(|key| slots.contains_key(key));
     }
 }
 

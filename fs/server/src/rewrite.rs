@@ -79,11 +79,14 @@ impl Rewriter {
             // All shards are counted first, so that the status shows the whole work.
             let mut due = Vec::new();
             for shard in led {
-                let (state, begun) = (shards.entry(shard).or_default(), Instant::now());
-                if state.is_due(begun, self.member.map.get().geometry)
-                    && let Some(goal) = self.goal().await
-                    && let Some(census) = self.count(shard, &goal, state).await
-                {
+                let state = shards.entry(shard).or_default();
+                if !state.is_due(Instant::now(), self.member.map.get().geometry) {
+                    continue;
+                }
+                let Some(goal) = self.goal().await else { continue };
+                // The goal may have waited for an election, which must not lengthen the next pause.
+                let begun = Instant::now();
+                if let Some(census) = self.count(shard, &goal, state).await {
                     due.push((shard, goal, census, begun.elapsed()));
                 }
             }
@@ -100,10 +103,11 @@ impl Rewriter {
         let is_short_of_space = self.member.is_short_of_space().await;
         let writable = map.groups.iter().find(|group| group.writable)?.geometry;
         let groups = map.groups.iter().filter(|group| group.class() == DriveClass::Warm);
-        let warm = WarmGroups {
-            is_retiring: groups.map(|group| (group.id, map.is_retiring(group))).collect(),
-            take_stripes: !groups_for_rewrites(&map, DriveClass::Warm).is_empty(),
-        };
+        let is_retiring: BTreeMap<_, _> = groups.map(|group| (group.id, map.is_retiring(group))).collect();
+        let take_stripes = !groups_for_rewrites(&map, DriveClass::Warm).is_empty();
+        let is_needed = take_stripes && is_retiring.values().any(|is_retiring| *is_retiring);
+        let space = if is_needed { self.member.space(DriveClass::Warm).await } else { None };
+        let warm = WarmGroups { is_retiring, take_stripes, are_full: space.is_some_and(|it| classes::is_full(it, 0)) };
         Some(Goal { code: map.geometry, writable, is_short_of_space, details, warm })
     }
 
@@ -152,13 +156,12 @@ impl Rewriter {
     /// Whether the plan still holds and may be followed. Waits for space, if the batch needs some.
     async fn may_go_on(&self, shard: ShardId, goal: &Goal, batch: &Batch) -> bool {
         loop {
-            let Some(now) = self.goal().await.filter(|now| (now.code, now.writable) == (goal.code, goal.writable))
-            else {
-                return false;
-            };
+            let is_same = |now: &Goal| (now.code, now.writable, &now.warm) == (goal.code, goal.writable, &goal.warm);
+            let Some(now) = self.goal().await.filter(is_same) else { return false };
             // A rebuild comes first, unless it may need the space.
             let map = self.member.map.get();
-            let should_wait = is_rebuilding(&map) || batch.shards().iter().any(|user| has_replica_down(&map, *user));
+            let should_wait =
+                self.member.is_rebuilding() || batch.shards().iter().any(|user| has_replica_down(&map, *user));
             let is_urgent = batch.reason == Reason::Sparse && batch.to == DriveClass::Hot && now.is_short_of_space;
             if self.member.metadata.leads(shard).is_none()
                 || now.details.paused.contains(&BackgroundWork::Rewrite)
@@ -196,18 +199,17 @@ impl Member {
         })
     }
 
+    /// Whether this host has rebuild work that can go on.
+    pub(crate) fn is_rebuilding(&self) -> bool {
+        self.rebuilds.is_busy(&self.map.get(), &self.metadata.led())
+    }
+
     /// The space of all drives of a class, if the cluster group knows it.
     pub(crate) async fn space(&self, class: DriveClass) -> Option<DriveSpace> {
         let request = if class == DriveClass::Hot { ClusterRequest::Space } else { ClusterRequest::WarmSpace };
         let Ok(ClusterReply::Space(space)) = self.call_group(request).await else { return None };
         space
     }
-}
-
-/// Whether slots are moving away from a drive that is down or draining.
-pub(crate) fn is_rebuilding(map: &ClusterMap) -> bool {
-    let mut sources = map.groups.iter().flat_map(|group| &group.moves).map(|slot| slot.from.first());
-    sources.any(|drive| drive.is_none_or(|drive| !map.drive_takes_new(*drive)))
 }
 
 /// Whether a host with a replica of the shard is down. That replica still names the old stripes, so if they were rewritten,

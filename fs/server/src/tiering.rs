@@ -22,7 +22,6 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use crate::host::Member;
-use crate::rewrite::is_rebuilding;
 
 const SHARD: ShardId = ShardId(0);
 /// Interval between checks for due work.
@@ -175,7 +174,7 @@ async fn apply_if_due(
     }
     let (interval, spec) = match pass {
         // A rebuild comes first, unless writers need the space.
-        Pass::Demote if free_bytes == 0 && is_rebuilding(&member.map.get()) => return Ok(()),
+        Pass::Demote if free_bytes == 0 && member.is_rebuilding() => return Ok(()),
         Pass::Demote => (policy.warm_interval_ms(), TaskSpec::Warm { fs, step: WarmStep::ApplyPolicy(free_bytes) }),
         Pass::Evict => (policy.interval_ms(), TaskSpec::ApplyPolicy { fs, free_bytes }),
         Pass::EvictWarm => (None, TaskSpec::Warm { fs, step: WarmStep::Evict(free_bytes) }),

@@ -54,11 +54,24 @@ pub struct FileLock {
     pub last: u64,
     /// Shared or exclusive.
     pub mode: LockMode,
-    /// The owner's process id on its node, for display.
+    /// The owner's [process](Self::process) on its node, and the flag [`Self::OF_GATEWAY`].
     pub pid: u32,
 }
 
 impl FileLock {
+    /// Marks a lock of a mount that is exported. Its clients may reclaim the lock through another gateway.
+    pub const OF_GATEWAY: u32 = 1 << 31;
+
+    /// The owner's process id on its node.
+    pub fn process(&self) -> u32 {
+        self.pid & !Self::OF_GATEWAY
+    }
+
+    /// Whether it has the flag [`Self::OF_GATEWAY`].
+    pub fn is_of_gateway(&self) -> bool {
+        self.pid & Self::OF_GATEWAY != 0
+    }
+
     /// The lock's owner and byte range.
     pub fn span(&self) -> LockSpan {
         let Self { session, kind, owner, first, last, .. } = *self;

@@ -33,7 +33,7 @@ const PANELS: [[&str; 4]; 17] = [
         "topk(10, sum by (slurm_job) (rate(forebay_job_operations_total{}[2m])))",
     ],
     ["Hot data, with parity", "bytes", "used", "max(forebay_cluster_capacity_bytes{} - forebay_cluster_free_bytes{})"],
-    ["Free space", "bytes", "free", "max(forebay_cluster_free_bytes{})"],
+    ["Free space", "bytes", "{{class}}", "max by (class) (forebay_cluster_available_bytes{})"],
     ["Cold data", "bytes", "{{filesystem}}", "max by (filesystem) (forebay_cluster_cold_bytes{})"],
     ["Hosts down", "short", "down", "sum(1 - forebay_cluster_host_up{})"],
     ["Drives down", "short", "down", "sum(1 - forebay_cluster_drive_up{})"],

@@ -43,7 +43,7 @@ groups:
           summary: 'Data has been degraded or moving for 30 minutes.'
           remedy: 'See the rebuild in forebay status.'
       - alert: ForebayNearlyFull
-        expr: 1 - forebay_cluster_free_bytes / forebay_cluster_capacity_bytes > FULL_PERCENT / 100
+        expr: 1 - forebay_cluster_available_bytes{class="hot"} / forebay_cluster_usable_bytes > FULL_PERCENT / 100
         for: 5m
         labels:
           severity: warning
@@ -59,7 +59,7 @@ groups:
           summary: '{{ $labels.filesystem }} uses more than FULL_PERCENT % of its capacity.'
           remedy: 'Evict or delete data, or run forebay fs update --capacity.'
       - alert: ForebayFullSoon
-        expr: predict_linear(forebay_cluster_free_bytes[1h], 4 * 3600) < 0
+        expr: predict_linear(forebay_cluster_available_bytes{class="hot"}[1h], 4 * 3600) < 0
         for: 30m
         labels:
           severity: warning

@@ -1,4 +1,4 @@
-//! Takes snapshots and moves data between the tiers while the programs run.
+//! Takes snapshots, moves data between the tiers and changes the cluster while the programs run.
 
 use std::time::Duration;
 
@@ -98,6 +98,7 @@ impl<'a> Administrator<'a> {
         let map = cluster.current_map().await?;
         let fs = map.filesystem(FILESYSTEM).expect("it is never deleted").id;
         match (below(8), map.tiers.first()) {
+            (7, _) if plan.changes && one_in(2) => crate::changes::start_one(self.site).await?,
             (0..2, Some(tier)) => run_task(cluster, TaskSpec::Evict { fs, root, range: None, tier: tier.id }).await?,
             (2, Some(_)) => run_task(cluster, TaskSpec::Recall { fs, root, range: None }).await?,
             (3, Some(_)) => run_task(cluster, TaskSpec::Collect { fs, dry_run: false, legacy: false }).await?,

@@ -9,16 +9,16 @@ use forebay_admin::operations::filesystem::delete::Delete;
 use forebay_admin::operations::snapshot::download::Download;
 use forebay_admin::operations::tier::Detach;
 use forebay_admin::{alerts, status};
-use forebay_client::Filesystem;
+use forebay_client::{Allocation, Filesystem};
 use forebay_simulated_os::random::below;
-use forebay_types::{Cred, FileKind};
+use forebay_types::{ByteRange, Cred, FileKind};
 use forebay_wire::tier::TaskSpec;
 use tokio::time::sleep;
 
 use crate::administrator::{Administrator, check_snapshot, run_task};
 use crate::faults::power_off;
 use crate::model::{Window, model};
-use crate::programs::{TOP, check_path, shared};
+use crate::programs::{REQUEST_BYTES, TOP, check_path, shared};
 use crate::site::{FILESYSTEM, Site};
 use crate::{eventually, finishes};
 
@@ -81,6 +81,26 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
+/// Reserves all that `df` shows, and on small drives writes it.
+async fn check_free_space(site: &Site, fs: &Filesystem) -> anyhow::Result<()> {
+    let ino = fs.tmpfile(&Cred::ROOT, fs.root(), 0o600.into(), false).await?.ino;
+    // The hosts' own sessions return their grants when they are idle.
+    let size = eventually("a reservation of the free space", async || {
+        let range = ByteRange::new(0, fs.statfs().await?.free_bytes);
+        ensure!(range.len >= REQUEST_BYTES as u64, "{} bytes are free", range.len);
+        fs.fallocate(ino, range, Allocation { zero: false, keep_size: false }, false).await?;
+        Ok(range.len)
+    })
+    .await;
+    for at in (0..size).step_by(REQUEST_BYTES).filter(|_| site.plan.has_small_drives) {
+        let mut bytes = vec![0; REQUEST_BYTES.min((size - at) as usize)];
+        forebay_simulated_os::random::fill(&mut bytes, at);
+        fs.write(ino, at, bytes.into()).await.with_context(|| format!("at {at} of {size} free bytes"))?;
+    }
+    fs.fsync(ino).await.with_context(|| format!("of {size} free bytes"))?;
+    Ok(fs.release(ino).await?)
+}
+
 /// Deletes everything. No chunk, object or charge may be left.
 async fn check_leaks(site: &Site, fs: &Filesystem) -> anyhow::Result<()> {
     for snapshot in site.cluster.snapshots(fs.id()).await?.snapshots {
@@ -117,12 +137,13 @@ pub async fn at_the_end(site: &Site, mut administrator: Administrator<'_>) {
     power_off(site, &site.plan.host_machines(), async {}).await;
     await_margin(site).await;
     let fs = Filesystem::mount(&site.cluster, FILESYSTEM, "admin").await.unwrap();
+    // A killed node's session would keep its removed files for two hours.
+    let sessions = model().sessions.clone();
+    for session in sessions {
+        finishes("a fence", fs.fence(session)).await.unwrap();
+    }
+    crate::changes::check_ends(site, &fs).await;
     let check = async {
-        // A killed node's session would keep its removed files for two hours.
-        let sessions = model().sessions.clone();
-        for session in sessions {
-            fs.fence(session).await?;
-        }
         read_everything(&fs, None).await?;
         check_listings(&fs).await?;
         shared::read_counter(&fs).await?;
@@ -145,7 +166,8 @@ pub async fn at_the_end(site: &Site, mut administrator: Administrator<'_>) {
         }
         let scrub = site.run::<Scrub>("").await?;
         ensure!(scrub.clean, "{scrub:?}");
-        check_structure(&fs).await
+        check_structure(&fs).await?;
+        check_free_space(site, &fs).await
     };
     finishes("the last checks", check).await.unwrap();
     let leaks = tokio::time::timeout(3 * crate::PATIENCE, check_leaks(site, &fs)).await;

@@ -230,7 +230,7 @@ async fn strike(site: &Site, fault: Fault) {
 }
 
 async fn break_device(site: &Site, fault: Fault, host: Machine, time: Duration) {
-    let drive = Device::Drive(below(site.plan.drives_per_host));
+    let drive = Device::Drive(below(site.plan.all_drives()));
     let (device, condition) = match fault {
         SlowDisk => (pick(&[drive, Device::Metadata]), Condition::Slow(pick(&[20, 300, 3000]))),
         HungDisk => (pick(&[drive, Device::Metadata]), Condition::Hung),
@@ -269,10 +269,8 @@ async fn administer(site: &Site, fault: Fault, machine: Machine, time: Duration)
     for is_on in [true, false] {
         let mut window = model().open_window();
         while let Err(error) = set(is_on).await {
-            // The files are larger already, or another host is draining.
-            if is_on
-                && ["more than a capacity", "hosts would be left"].iter().any(|text| error.to_string().contains(text))
-            {
+            // The files are larger already, or the other hosts cannot take the data.
+            if is_on && (error.to_string().contains("more than a capacity") || crate::changes::is_refusal(&error)) {
                 break;
             }
             assert!(!model().close_window(window).is_calm, "{fault:?}: {error:#}");
@@ -286,7 +284,7 @@ async fn administer(site: &Site, fault: Fault, machine: Machine, time: Duration)
 }
 
 async fn destroy(site: &Site, fault: Fault, host: Machine, backup: &Backup) {
-    let drive = below(site.plan.drives_per_host);
+    let drive = below(site.plan.all_drives());
     tracing::info!("{fault:?} of {}", site::name(host));
     if matches!(fault, FlippedBits | MisdirectedWrites) {
         (0..pick(&[1, 30])).for_each(|_| match fault {

@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod administrator;
+mod changes;
 mod checks;
 mod chunks;
 mod faults;

@@ -14,6 +14,15 @@ pub struct Plan {
     pub drives_per_host: usize,
     /// Their segments are cleaned often, and the grants of a few killed nodes use them up.
     pub has_small_drives: bool,
+    /// The size of each host's drives, in halves of the usual one.
+    pub drive_halves: Vec<u64>,
+    /// Whether each host has a warm drive after its hot ones.
+    pub has_warm_drives: bool,
+    /// Whether the administrator asks for [changes](crate::changes).
+    pub changes: bool,
+    /// The number of racks, once such a change has named them.
+    pub racks: usize,
+    pub purges: bool,
     pub geometry: Geometry,
     pub shards: u16,
     pub host_threads: usize,
@@ -42,8 +51,14 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// The drives of each host, hot and warm.
+    pub fn all_drives(&self) -> usize {
+        self.drives_per_host + usize::from(self.has_warm_drives)
+    }
+
     pub fn draw(mut faults: Vec<Fault>) -> Self {
-        let (hosts, data, parity) = pick(&[(3, 2, 1), (3, 2, 1), (3, 2, 1), (4, 2, 1), (4, 3, 1), (5, 3, 2)]);
+        let (hosts, data, parity) =
+            pick(&[(3, 2, 1), (3, 2, 1), (3, 2, 1), (4, 2, 1), (4, 3, 1), (5, 2, 1), (5, 3, 2)]);
 
         let is_long = one_in(50);
         faults.sort_unstable();
@@ -53,10 +68,16 @@ impl Plan {
         // A drain needs a host to move to.
         let data = if faults.contains(&Fault::DrainedHost) { 2 } else { data };
         let hosts = hosts.max(3 + usize::from(faults.contains(&Fault::DrainedHost)));
+        let is_uneven = one_in(3);
         Self {
             hosts,
             drives_per_host: pick(&[1, 1, 2]),
             has_small_drives: faults.contains(&Fault::FullDrives) || one_in(8),
+            drive_halves: (0..hosts).map(|_| if is_uneven { 2 + below(3) as u64 } else { 2 }).collect(),
+            has_warm_drives: one_in(3),
+            changes: one_in(2),
+            racks: 3 + below(hosts - 2),
+            purges: one_in(4),
             geometry: Geometry { data, parity },
             shards: pick(&[1, 2, 2, 3]),
             host_threads: pick(&[1, 1, 2]),

@@ -12,7 +12,7 @@ use forebay_net::{ClusterKey, DEFAULT_PORT, Role, call_cluster};
 use forebay_server::{DriveSpec, Host, HostConfig, HostMemory};
 use forebay_simulated_os::{Machine, Process};
 use forebay_types::{Cred, Uuid};
-use forebay_wire::cluster::{ClusterReply, ClusterRequest, Formation, FormingHost};
+use forebay_wire::cluster::{AdminRequest, ClusterReply, ClusterRequest, Formation, FormingHost};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 
@@ -70,11 +70,11 @@ impl Plan {
 /// Does what `forebayd` does, without signals.
 fn serve(plan: &Plan) {
     let name = name(Machine::current());
-    let size_bytes = if plan.has_small_drives { 64 << 20 } else { 1 << 30 };
+    let size_bytes = plan.drive_halves[Machine::current().0 - 1] << if plan.has_small_drives { 25 } else { 29 };
     let drive = |n| DriveSpec { path: format!("{name}/drive{n}").into(), size_bytes };
     let config = HostConfig {
         dir: name.clone().into(),
-        drives: (0..plan.drives_per_host).map(drive).collect(),
+        drives: (0..plan.all_drives()).map(drive).collect(),
         name,
         listen: address(Machine::current()),
         key: key(),
@@ -135,17 +135,20 @@ impl Site {
         site.plan.host_machines().into_iter().for_each(|host| site.boot(host));
         site.form().await;
         site.create_filesystem().await.unwrap();
+        crate::changes::prepare(&site).await.unwrap();
         site.plan.node_machines().into_iter().for_each(|node| site.boot(node));
         site
     }
 
     async fn form(&self) {
         let call = async |address: &str, request| call_cluster(&self.cluster.peer(address), &request, TIMEOUT).await;
-        let mut hosts = Vec::new();
+        let (mut hosts, mut warm) = (Vec::new(), Vec::new());
         for address in self.plan.addresses() {
             let reply =
                 eventually("a host's start", async || Ok(call(&address, ClusterRequest::Identify).await?)).await;
-            let ClusterReply::Identity(identity) = reply else { panic!("{reply:?}") };
+            let ClusterReply::Identity(mut identity) = reply else { panic!("{reply:?}") };
+            let (host, drives) = (identity.name.clone(), identity.drives.split_off(self.plan.drives_per_host));
+            warm.extend(self.plan.has_warm_drives.then_some(AdminRequest::AddWarmDrives { host, drives }));
             hosts.push(FormingHost { name: identity.name, address, drives: identity.drives });
         }
         let Plan { geometry, shards, .. } = self.plan;
@@ -160,6 +163,9 @@ impl Site {
         for host in &map.hosts {
             let reply = call(&host.address, ClusterRequest::Form { map: Box::new(map.clone()), you: host.id }).await;
             assert!(matches!(reply, Ok(ClusterReply::Done { .. })), "{reply:?}");
+        }
+        for request in warm {
+            self.cluster.administer(request).await.unwrap();
         }
     }
 

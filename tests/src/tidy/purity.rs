@@ -35,11 +35,12 @@ const IMPURE: [(&str, &str); 9] = [
 const IMPURE_CRATES: [&str; 8] =
     ["tokio", "rand", "getrandom", "rocksdb", "object_store", "fuser", "io-uring", "async-std"];
 /// Folders whose code may be `unsafe`.
-const UNSAFE: [&str; 12] = [
+const UNSAFE: [&str; 13] = [
     "fs/object/src/file/identity",
     "fs/erasure/",
     "fs/direct/src/heap",
     "fs/direct/src/arena",
+    "fs/direct/src/numa",
     "fs/rdma/",
     "fs/verbs/",
     "fs/channel/",

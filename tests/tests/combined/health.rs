@@ -116,7 +116,7 @@ fb fs create other; mount_fs other $T/other
 # With a capacity, the free space that this filesystem shows says nothing about the drives.
 fb fs update demo --capacity 10MiB
 for size in 1G 256M 64M 16M; do while fallocate -l $size $T/other/$RANDOM$RANDOM; do :; done; done
-says 'capacity-(nearly-)?full.*fallocate has reserved' fb alerts
+within 10 says 'capacity-(nearly-)?full.*fallocate has reserved' fb alerts
 refused 'FOREBAY (WARNING|CRITICAL)' fb status --check
 test $(field 'j["free_bytes"]' fs show other) -lt $((256 << 20))
 rm $T/other/*; umount $T/other

@@ -1,5 +1,6 @@
 //! Features combined on real processes: none of them may lose, change or expose another's data.
 
+mod churn;
 mod full;
 mod health;
 mod last_copy;

@@ -37,7 +37,7 @@ ls $M/outside $M/s/{read,open,unpacked,bobs,exempt/f,held/f,volume/f}
 refused denied as_user alice ls $M/.forebay/purge
 
 rmdir $M/s/gone; echo new >$M/s/old
-refused '/s/old: .*exists' fb fs purge restore demo /
+fb fs purge restore demo "/s/$odd"; refused '/s/old: .*exists' fb fs purge restore demo /
 test "$(<$M/s/old) $(stat -c %U $M/s/gone)" = 'new alice'
 for name in "$odd" dir/old gone/old limited/old; do cmp "$T/want/$name" "$M/s/$name"; done
 says '^1 files' fb fs purge list demo

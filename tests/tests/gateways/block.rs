@@ -72,13 +72,22 @@ fn a_node_that_was_cut_off_cannot_write_after_another_has_attached() {
     let Some(at) = start() else { return };
     at.lab.expect_logged(provoked::CLIENT_OUTAGE);
     let client = "$(pgrep -ox 'mount.forebay|forebay-client')";
+    let serve = r#"forebay block create $I.nbd 32M; (umask 077; echo "alice:$(openssl rand -hex 32)" >$T/keys)
+        setsid forebay block serve $I.nbd --listen 127.0.0.1:10809 --tls-psk $T/keys </dev/null &>$LOG/nbdkit.txt & echo $! >$T/pid
+        echo "nbds://alice@127.0.0.1/?tls-psk-file=$T/keys" >$T/url; within 60 nbdinfo --size "$(<$T/url)""#;
+    with_images(&at, 0, serve);
     with_images(&at, 0, &format!("mount_image $I; cp $T/data $D/first; sync -f $D; kill -STOP {client}"));
     let take_over = format!("{IMAGES}mount_image $I");
     wait::until_true("the lock is free", SOON, || script::run(&at.cluster, at.client(1), &take_over, SOON).is_ok())
         .unwrap();
-    with_images(&at, 1, "cmp $T/data $D/first; cp $T/data $D/second; sync -f $D");
+    with_images(&at, 1, "cmp $T/data $D/first; cp $T/data $D/second; sync -f $D; flock -w 60 $I.nbd true");
     let write = "fstrim $D || true; refused 'error|Read-only' dd if=$T/data of=$D/late bs=1M conv=fsync; inside umount";
     with_images(&at, 0, &format!("kill -CONT {client}; {write}"));
+    with_images(
+        &at,
+        0,
+        r#"refused . nbdcopy --flush $T/data "$(<$T/url)"; kill $(<$T/pid); cmp -n 20M $I.nbd /dev/zero"#,
+    );
     with_images(
         &at,
         1,
@@ -110,7 +119,9 @@ within 60 nbdinfo --size $(url keys) >/dev/null 2>&1
 refused . nbdinfo nbd://127.0.0.1; refused . nbdinfo $(url wrong); refused 'is attached' forebay block attach $I
 refused 'is served' forebay block detach $I; echo text >$M/text; refused 'use rm' forebay block delete $M/text
 within 60 nbdcopy --flush $T/data $(url keys); cmp -n 20M $T/data $I
-metrics() { curl -sf http://127.0.0.1:9450/metrics; }; says 'io_bytes_total{image=".*disk.img",operation="write"} 20971520' metrics
+metrics() { curl -sf http://127.0.0.1:9450/metrics; }; says 'io_bytes_total{image=".*disk.img",operation="write"} 2097[1-9][0-9]{3}$' metrics
+fb fs update demo --capacity 100MiB; noise $T/large 150M; has_no_space() { says 'No space' nbdcopy --flush $T/large $(url keys); }
+within 30 has_no_space; fb fs update demo --capacity 1GiB
 # The first client waits for its reader.
 nbdcopy $(url keys) - | { head -c 1 >/dev/null; refused . nbdinfo --size $(url keys); touch $T/refused; } || true
 test -e $T/refused

@@ -203,6 +203,45 @@ fn a_takeover_without_the_cluster_ends_at_timeo() {
     hosts.iter().for_each(|host| at.cluster.daemon(host).signal(Signal::SIGCONT).unwrap());
 }
 
+/// One program waits in `fsync` when the client dies, and holds a lock through a descriptor that another has too.
+const KILLED_IN_OUTAGE: &str = r#"
+mount_fs demo /mnt/b; exec 3>/mnt/b/file; echo kept >/mnt/b/other
+python3 -c 'import fcntl, os, sys
+fcntl.lockf(3, fcntl.LOCK_EX); open(sys.argv[1], "w")
+while True: os.pwrite(3, b"x" * 100000, 0), os.fsync(3)' $T/locked & writer=$!
+sleep 100 &>/dev/null & other=$!; exec 3>&-
+within 30 test -e $T/locked; touch $T/stop; within 30 test -e $T/stopped
+kill -KILL $(client_of /mnt/b); within 10 says 'storing its unsynced work' cat $LOG/more-forebay-client.log
+cat /mnt/b/other >$T/read & reader=$!
+has_ended() { [[ $(ps -o stat= -p $writer) =~ ^Z?$ ]]; }
+kill -KILL $writer; within 15 has_ended
+touch $T/continue; wait $reader; test $(<$T/read) = kept
+python3 -c 'import fcntl, sys; fcntl.lockf(open(sys.argv[1], "w"), fcntl.LOCK_EX | fcntl.LOCK_NB)' $M/file; kill $other
+"#;
+
+#[test]
+fn a_killed_program_ends_while_its_client_is_replaced_in_an_outage() {
+    let Some(mut at) = start_with_takeovers() else { return };
+    at.lab.expect_logged(provoked::HOST_OUTAGE);
+    at.lab.expect_logged(provoked::CLIENT_OUTAGE);
+    at.lab.expect_logged(&["this host stalled"]);
+    let hosts = Vec::from_iter(at.cluster.names().iter().map(|host| at.cluster.daemon(host).pid()));
+    let (shared, deadline) = (at.lab.shared(), std::time::Duration::from_secs(90));
+    let signal_after = |name: &str, signal| {
+        let waited = forebay_tests::wait::until_true(name, deadline, || shared.join(name).exists());
+        hosts.iter().for_each(|pid| nix::sys::signal::kill(nix::unistd::Pid::from_raw(*pid as i32), signal).unwrap());
+        waited.unwrap();
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            signal_after("stop", Signal::SIGSTOP);
+            std::fs::write(shared.join("stopped"), "").unwrap();
+            signal_after("continue", Signal::SIGCONT);
+        });
+        run(&at, &[KILL, KILLED_IN_OUTAGE].concat());
+    });
+}
+
 /// Each supervisor has a mount namespace of its own, as a pod has.
 #[test]
 fn a_supervisor_outlives_its_client_and_passes_the_mount_to_the_next() {

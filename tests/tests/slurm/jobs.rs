@@ -98,9 +98,10 @@ fn job_stages_in_on_all_nodes_and_stages_out() {
     at.ends(id, "COMPLETED");
     at.assert_delivered(id, 2);
     let seen = at.output(id);
+    let version = seen.lines().find_map(|line| line.strip_prefix("FOREBAY_IN_SET_VERSION=")).unwrap();
     for line in [
         format!("FOREBAY_WORK=/mnt/forebay/job/{id}/work"),
-        format!("FOREBAY_IN_SET=/mnt/forebay-datasets/job/{id}/in/set"),
+        format!("FOREBAY_IN_SET=/mnt/forebay-datasets/.forebay/inputs/{version}/set"),
     ] {
         assert!(seen.contains(&line), "{seen}");
     }

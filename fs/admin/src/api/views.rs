@@ -98,7 +98,8 @@ pub async fn show(
 async fn latest(mut observed: watch::Receiver<Observed>) -> Result<Status, Problem> {
     let status =
         observed.wait_for(|observed| observed.status.is_some()).await.ok().and_then(|seen| seen.status.clone());
-    status.ok_or_else(|| Problem::unavailable("the daemon is stopping"))
+    let status = status.ok_or_else(|| Problem::unavailable("the daemon is stopping"))?;
+    Ok(Status { age_ms: crate::monitor::now_ms().saturating_sub(status.time_ms), ..status })
 }
 
 async fn newest_events(input: &Input, cluster: &Cluster) -> Result<Vec<Event>, Problem> {

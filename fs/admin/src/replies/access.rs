@@ -29,8 +29,8 @@ pub struct Organization {
     pub capacity_bytes: u64,
     /// The sum of its filesystems' capacities.
     pub allocated_bytes: u64,
-    /// The hot data of those filesystems that have been measured.
-    pub hot_bytes: u64,
+    /// Their hot data; absent if one of them is not measured.
+    pub hot_bytes: Option<u64>,
     /// Its filesystems.
     pub filesystems: Vec<Filesystem>,
     /// Their cold tiers.

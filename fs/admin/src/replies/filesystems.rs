@@ -35,8 +35,8 @@ pub struct FilesystemDetails {
     pub name: String,
     /// The compression of new data.
     pub compression: String,
-    /// Number of its clients' sessions.
-    pub sessions: usize,
+    /// Number of its clients' sessions; absent if the cluster did not report them.
+    pub sessions: Option<usize>,
     /// What it uses.
     #[serde(flatten)]
     pub usage: Usage,

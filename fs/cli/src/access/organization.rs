@@ -46,7 +46,7 @@ fn text_of(all: &[Organization]) -> String {
             it.name.clone(),
             bytes(it.capacity_bytes),
             bytes(it.allocated_bytes),
-            bytes(it.hot_bytes),
+            it.hot_bytes.map_or_else(|| "-".into(), bytes),
             names.join(", "),
         ]
     }));

@@ -1,4 +1,8 @@
-//! `forebay block serve`: runs `nbdkit` on an image's loop device.
+//! `forebay block serve`: runs `nbdkit` on an image whose loop device holds the lock.
+//!
+//! A loop device turns every error into `EIO`, so `nbdkit` writes to the image itself. It is a child of the lock's holder,
+//! so the mount refuses those writes once the lock is lost. A bind mount over the device's name, in a namespace of its own,
+//! keeps it from opening another file after a rename or a new mount.
 
 use std::fs::File;
 use std::io::Write;
@@ -25,7 +29,8 @@ const SILENCE: Duration = Duration::from_secs(120);
 const PROBE_EVERY: Duration = Duration::from_secs(10);
 /// Hands `nbdkit` the socket on standard input, and kills it when the pipe on standard output ends with this program.
 /// After a gentler signal, `nbdkit` would keep the image for as long as a client is connected.
-const LAUNCHER: &str = r#"{ read -r _ <&1; kill -KILL 0; } &
+const LAUNCHER: &str = r#"mount --bind -- "$1" "$2" >&2 || exit; shift 2
+{ read -r _ <&1; kill -KILL 0; } &
 export LISTEN_PID=$$ LISTEN_FDS=1; exec nbdkit "$@" 3<&0 </dev/null >&2"#;
 /// The shell's exit code for a missing program.
 const NOT_FOUND: i32 = 127;
@@ -81,13 +86,14 @@ pub(super) fn serve(
     // Opened first, so that no file that `nbdkit` inherits has the number of its socket.
     let (lifeline, _alive) = std::io::pipe()?;
     let (device, read_only) = attach(path, read_only)?;
-    metrics.map(|address| metrics::start(path, device.path(), address)).transpose()?;
+    let server = metrics.map(|address| metrics::start(path, address)).transpose()?.unwrap_or_default();
     let (held, served) = (File::open(device.path())?, device.path().to_owned());
     fcntl(&held, FcntlArg::F_SETFD(FdFlag::empty()))?;
     drop(device);
     let socket = listen_on(listen).with_context(|| format!("cannot listen on {listen}"))?;
-    let mut nbdkit = Command::new("/bin/sh");
-    nbdkit.args(["-c", LAUNCHER, "forebay"]).stdin(socket).stdout(lifeline).process_group(0);
+    let mut nbdkit = Command::new("unshare");
+    nbdkit.args(["--mount", "--propagation=slave", "/bin/sh", "-c", LAUNCHER, "forebay"]).arg(path).arg(&served);
+    nbdkit.stdin(socket).stdout(lifeline).process_group(0);
     let ciphers = cipher_settings().context("cannot choose the ciphers")?;
     nbdkit.envs(ciphers.as_ref().map(|file| (GNUTLS_VARIABLE, format!("/proc/self/fd/{}", file.as_raw_fd()))));
     nbdkit.args(["--foreground", "--exit-with-parent", "--tls=require", "--tls-psk"]).arg(std::path::absolute(keys)?);
@@ -98,7 +104,9 @@ pub(super) fn serve(
             .arg(served)
             .args(["limit=1", "multi-conn-mode=disable"]),
     };
-    let status = nbdkit.status().context("cannot run /bin/sh")?;
+    let mut child = nbdkit.spawn().context("cannot run unshare")?;
+    server.store(child.id(), std::sync::atomic::Ordering::Relaxed);
+    let status = child.wait()?;
     ensure!(status.code() != Some(NOT_FOUND), "cannot run nbdkit; install the package nbdkit");
     ensure!(status.success(), "nbdkit has ended with {status}");
     Ok(())

@@ -28,7 +28,7 @@ pub async fn run(connection: &Connection, command: Command, output: &Output) -> 
             };
             format!("added: {}. {effect}", names.join(", "))
         }),
-        Command::Drain(drain @ Drain { drive, cancel }) => {
+        Command::Drain(drain @ Drain { drive, cancel, .. }) => {
             output.show(connection.perform(&drain).await?, |_| match cancel {
                 true => format!("{drive} is back in service"),
                 false => format!(

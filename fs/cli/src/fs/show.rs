@@ -49,8 +49,8 @@ pub fn details(fs: &FilesystemDetails) -> String {
             bytes(usage.deduplicated_bytes),
             usage.indexed_blocks
         ),
-        format!("clients      {} sessions", fs.sessions),
     ];
+    lines.extend(fs.sessions.map(|count| format!("clients      {count} sessions")));
     let Owner { organization, group, encrypted } = &fs.owner;
     lines.extend(organization.iter().filter(|name| *name != ROOT_NAME).map(|name| format!("organization {name}")));
     lines.extend(group.iter().map(|name| format!("group        {name}")));

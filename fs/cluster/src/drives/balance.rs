@@ -57,7 +57,7 @@ struct Candidate {
 
 /// Moves slots of one class to drives that are emptier by at least `above_percent` of their size, and returns the number moved.
 /// The reports must cover all drives and be made under a map with the same slots. Does nothing while any slot is moving
-/// or is on an unavailable drive.
+/// or is on an unavailable drive, unless its group is stuck.
 pub(crate) fn rebalance(
     map: &mut ClusterMap,
     conditions: &Conditions<'_>,
@@ -67,7 +67,7 @@ pub(crate) fn rebalance(
     let settled = map
         .groups
         .iter()
-        .filter(|group| group.class() == class && !map.is_retiring(group))
+        .filter(|group| group.class() == class && !map.is_retiring(group) && !conditions.stuck.contains(&group.id))
         .all(|group| group.moves.is_empty() && group.drives.iter().all(|drive| map.drive_takes_new(*drive)));
     if !settled {
         return 0;
@@ -154,7 +154,7 @@ fn candidates(map: &ClusterMap, stats: &BTreeMap<DriveId, &DriveStats>, drive: D
         let Some(index) = group.drives.iter().position(|has| *has == drive) else { continue };
         *of_layout.entry(group.layout).or_default() += 1;
         let bytes = of_group.get(&group.id).copied().unwrap_or(0);
-        if bytes > 0 && group.moves.is_empty() {
+        if bytes > 0 && group.moves.is_empty() && group.drives.iter().all(|drive| map.drive_takes_new(*drive)) {
             slots.push(Candidate { group: at, index, bytes });
         }
     }

@@ -189,3 +189,23 @@ proptest! {
 fn reported(reports: BTreeMap<DriveId, &DriveStats>) -> Conditions<'_> {
     Conditions { reports, ..Conditions::default() }
 }
+
+#[test]
+fn a_drain_that_is_stuck_does_not_stop_the_balancing_of_other_groups() {
+    use forebay_wire::cluster::AdminRequest;
+
+    use crate::world::GIB;
+    let mut world = crate::world::World::new(3, &[GIB; 2], "2+1");
+    world.fill(50);
+    // No other host can take their slots.
+    for drive in [DriveId(1), DriveId(2)] {
+        world.ask(AdminRequest::DrainDrive { drive, drain: true }).unwrap();
+    }
+    world.settle();
+    world.fill(70);
+    world
+        .ask(AdminRequest::AddDrives { host: "h2".into(), drives: vec![(forebay_types::Uuid([9; 16]), GIB)] })
+        .unwrap();
+    world.settle();
+    assert!(world.fills()[6] > 10, "{:?}", world.fills());
+}

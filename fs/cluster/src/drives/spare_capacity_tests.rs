@@ -65,3 +65,44 @@ proptest! {
         prop_assert!(found.is_none_or(|found| found.homeless_bytes <= found.live_bytes && found.live_bytes == live));
     }
 }
+
+fn drain(world: &mut crate::world::World, drive: u32) -> Result<(), String> {
+    let status = world.status();
+    let mut drained = status.map.clone();
+    drained.drives.iter_mut().for_each(|it| it.draining |= it.id == DriveId(drive));
+    check_drain(&status, drained)?;
+    world.ask(forebay_wire::cluster::AdminRequest::DrainDrive { drive: DriveId(drive), drain: true })?;
+    world.settle();
+    Ok(())
+}
+
+#[test]
+fn a_drain_that_could_not_end_is_refused() {
+    use crate::world::{GIB, World};
+    for (hosts, drives, percent, refusal) in
+        [(6, 1, 10, "every other host"), (6, 2, 60, "no other drive has room"), (6, 2, 40, ""), (7, 1, 60, "")]
+    {
+        let mut world = World::new(hosts, &vec![GIB; drives], "4+2");
+        world.fill(percent);
+        let said = drain(&mut world, 1).err().unwrap_or_default();
+        assert!(said.contains(refusal) && said.is_empty() == refusal.is_empty(), "{hosts} x {drives}: {said}");
+    }
+}
+
+#[test]
+fn a_warm_drive_is_drained_only_if_its_data_has_room_somewhere() {
+    use crate::world::{GIB, World};
+    for (slot_bytes, fits) in [(GIB / 100, true), (GIB / 2, false)] {
+        let mut world = World::new(3, &[GIB], "2+1");
+        for n in 1..=3 {
+            let drives = vec![(forebay_types::Uuid([200 + n; 16]), 20 * GIB)];
+            world.ask(forebay_wire::cluster::AdminRequest::AddWarmDrives { host: format!("h{n}"), drives }).unwrap();
+        }
+        world.settle();
+        let warm = Vec::from_iter(groups_for_rewrites(world.map(), DriveClass::Warm).iter().map(|it| it.id));
+        world.slot_bytes.extend(warm.iter().map(|group| (*group, slot_bytes)));
+        world.beat();
+        assert_eq!(drain(&mut world, 4).is_ok(), fits);
+        assert!(warm.iter().all(|group| world.map().is_retiring(world.map().group(*group).unwrap()) == fits));
+    }
+}

@@ -11,6 +11,7 @@ use super::{Weights, rank};
 use crate::drives::is_full;
 use crate::racks::RackLimit;
 use crate::rebuild::{members, others};
+use crate::space::certain_bytes;
 
 /// What is known about the drives besides the map.
 #[derive(Default)]
@@ -19,6 +20,8 @@ pub(crate) struct Conditions<'a> {
     pub reports: BTreeMap<DriveId, &'a DriveStats>,
     /// The drives that are full or unhealthy. They are a last resort.
     pub avoided: BTreeSet<DriveId>,
+    /// The groups with a slot that cannot move on. Other moves do not wait for them.
+    pub stuck: BTreeSet<PgId>,
 }
 
 /// Slot counts of one layout: per host, per drive, and groups shared per pair of hosts.
@@ -60,6 +63,8 @@ pub(crate) struct Target {
     pub drive: DriveId,
     /// Whether it has room for the slot; `None` if it has not reported.
     pub fits: Option<bool>,
+    /// Whether that room is certain.
+    pub has_room: bool,
     /// Whether its rack would hold no more of the group's chunks than may be lost.
     pub is_in_other_rack: bool,
 }
@@ -103,7 +108,7 @@ impl<'a> Targets<'a> {
         (at, index): (usize, usize),
         is_lost: &dyn Fn(DriveId) -> bool,
     ) -> Option<Target> {
-        let (group, Conditions { racks, reports, avoided }) = (&map.groups[at], self.conditions);
+        let (group, Conditions { racks, reports, avoided, .. }) = (&map.groups[at], self.conditions);
         let (loads, limit) = self
             .layouts
             .entry(group.layout)
@@ -116,6 +121,7 @@ impl<'a> Targets<'a> {
                 self.slot_bytes.get(&group.id).unwrap_or(&0) + self.incoming_bytes.get(&drive.id).unwrap_or(&0);
             let stats = reports.get(&drive.id);
             let fits = stats.map(|stats| stats.free_bytes >= more_bytes);
+            let has_room = stats.is_some_and(|stats| certain_bytes(map, stats) >= more_bytes);
             let is_in_other_rack = limit.admits(&beside, drive.host);
             // Among drives that end up full, only the space counts.
             let fill_permille = stats.filter(|stats| is_full(stats, more_bytes)).map_or(0, |stats| {
@@ -130,7 +136,7 @@ impl<'a> Targets<'a> {
                 loads.shared(drive.host, &beside),
                 rank(own, self.weights.get(drive.id), Weights::LARGEST),
             );
-            ((safety, evenness, drive.id), Target { drive: drive.id, fits, is_in_other_rack })
+            ((safety, evenness, drive.id), Target { drive: drive.id, fits, has_room, is_in_other_rack })
         };
         let is_candidate = |drive: &&DriveEntry| {
             drive.id != group.drives[index]
@@ -143,6 +149,11 @@ impl<'a> Targets<'a> {
             .map(judge)
             .min_by_key(|(key, _)| *key)
             .map(|(_, target)| target)
+    }
+
+    /// The size of each slot of a group.
+    pub fn slot_bytes(&self, group: PgId) -> u64 {
+        self.slot_bytes.get(&group).copied().unwrap_or(0)
     }
 
     /// Notes that the slot has been given to its new drive.

@@ -109,6 +109,11 @@ pub fn is_ending(pid: u32) -> bool {
     flags(&stat).is_some_and(|flags| flags & EXITING != 0)
 }
 
+/// Whether a thread is far into its exit. Unlike [`is_ending`], this does not wait for a thread in `execve`.
+pub(super) fn has_freed_memory(pid: u32) -> bool {
+    std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/statm")).is_ok_and(|sizes| sizes.starts_with("0 "))
+}
+
 /// Whether every thread of a killed process is exiting. With `or_is_stuck`, one in an uninterruptible wait counts too.
 pub fn has_stopped(pid: u32, or_is_stuck: bool) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();

@@ -16,7 +16,7 @@ pub(super) struct Programs {
     /// The opens that are being checked and have no handle yet, each with whether it is to run the file.
     opening: Mutex<Vec<(InodeId, bool)>>,
     /// File servers keep descriptors open long after their clients, so their writers do not count.
-    is_exported: bool,
+    pub is_exported: bool,
 }
 
 impl Programs {

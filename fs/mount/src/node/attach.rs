@@ -92,9 +92,8 @@ impl Service {
         {
             self.fs.spread_subdirectories(work.ino);
         }
-        let paths = self.paths.attach((asked.job, asked.uid), &view, &document, &mut env).await;
+        let paths = self.paths.attach(&self.fs, (asked.job, asked.uid), &view, &document, &mut env).await;
         super::reports::watch(self.fs.clone(), asked.job, &paths, Some(document.marks.clone()));
-        document.mark_directories(&view, &mut env);
         if let Entry::Vacant(new) = self.jobs().attached.entry(asked.job) {
             new.insert(paths);
             self.fs.begin_job();

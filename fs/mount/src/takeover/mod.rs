@@ -3,7 +3,8 @@
 //! The [guard](crate::guard) holds the mount's descriptors, so the kernel sees only a pause. The daemon keeps [`notes`] in its
 //! journal of all that the kernel or a job relies on. After a kill, the guard waits until the kernel's [`caches`] have
 //! expired, and stores the daemon's work. It then builds the [`state`] that a [restart](crate::restart) would have saved,
-//! and starts a successor with it. That has the unanswered requests resent, and ends the guard.
+//! and starts a successor with it. That has the unanswered requests resent, and ends the guard. Meanwhile the
+//! guard fails the requests of killed programs, which could not end otherwise.
 //!
 //! Invariant: the successor has everything that programs saw succeed. Otherwise the guard aborts the mount.
 
@@ -18,9 +19,9 @@ use std::time::{Duration, Instant};
 
 use forebay_client::{ClientError, Recovery};
 use forebay_direct::monotonic_ns;
-use forebay_fuse::session::has_stopped;
+use forebay_fuse::session::{SkippedFlush, Standby, has_stopped};
 use forebay_fuse::transport::{Device, inherited};
-use forebay_types::InodeId;
+use forebay_types::{InodeId, LockKind};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
@@ -38,6 +39,8 @@ const CRASH_LOOP_TIME: Duration = Duration::from_secs(60);
 const EXIT_TIME: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(5));
 /// Nothing signals a thread's exit, and only a thread that blocks could wait for the connection's end.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often the guard looks for killed programs. Nothing tells it of a signal.
+const KILLED_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The part of a mount's state that does not change while one daemon serves it. Descriptors have the guard's numbers.
 #[derive(Serialize, Deserialize)]
@@ -148,6 +151,25 @@ impl Plan {
         self.handover.close_descriptors();
     }
 
+    /// Lets killed programs end, until it is dropped. Collects their closes on the main mount.
+    async fn release_killed(&self, flushes: &mut Vec<SkippedFlush>) -> std::convert::Infallible {
+        // Many takeovers are over by then.
+        sleep(KILLED_INTERVAL).await;
+        let standby = |it: &SavedConnection| Standby::new(&inherited::duplicate(it.lanes[0])?.into(), it.write_bytes);
+        let mut main =
+            standby(&self.main).inspect_err(|error| tracing::info!(%error, "killed programs must wait")).ok();
+        // A dataset mount may have been unmounted.
+        let mut others = Vec::from_iter(self.datasets.iter().flat_map(|it| &it.0).filter_map(|it| standby(it).ok()));
+        let mut pause = KILLED_INTERVAL;
+        loop {
+            let has_released = main.as_mut().is_some_and(|main| main.release_killed(flushes));
+            let has_released = others.iter_mut().fold(has_released, |any, it| any | it.release_killed(&mut Vec::new()));
+            pause = if has_released { POLL_INTERVAL / 10 } else { (pause * 2).min(KILLED_INTERVAL) };
+            // The signals are only in `/proc`.
+            sleep(pause).await;
+        }
+    }
+
     /// Starts a successor, which kills this process. Returns only if none will serve the mount. `store` stores the daemon's
     /// work, and `check` fails if any has been dropped.
     pub async fn take_over(
@@ -168,17 +190,31 @@ impl Plan {
             }
             let started = async {
                 let open = noted.files.keys().map(|ino| convert::node(*ino));
+                let stored = async {
+                    tokio::select! {
+                        expired = caches::expire(&device, journal, open) => expired?,
+                        never = recovery.renew_leases() => match never {},
+                    }
+                    Ok::<_, Refusal>(store.await?)
+                };
+                let mut flushes = Vec::new();
                 tokio::select! {
-                    expired = caches::expire(&device, journal, open) => expired?,
-                    never = recovery.renew_leases() => match never {},
+                    stored = stored => stored?,
+                    never = self.release_killed(&mut flushes) => match never {},
                 }
-                store.await?;
+                for flush in &flushes {
+                    let ino = convert::inode(flush.node);
+                    if noted.files.get(&ino).is_some_and(|handles| handles.contains_key(&flush.handle.0)) {
+                        recovery.filesystem().unlock_all(ino, LockKind::Posix, flush.lock_owner.0).await?;
+                    }
+                }
                 let mut completed = recovery.completed_requests().await?;
                 completed.extend(noted.completed.iter().copied());
                 let cached = noted.files.keys().copied().collect();
                 let (_suspension, session) = recovery.hand_over(noted.opens().collect(), cached).await?;
                 check()?;
-                let saved = state::build(self, noted, session, (completed.into_iter().collect(), lineage));
+                let mut saved = state::build(self, noted, session, (completed.into_iter().collect(), lineage));
+                saved.main.writers.extend(state::dead_writers(noted, &flushes));
                 let mut successor = self.handover.spawn(&encode(&saved))?;
                 Ok(successor.wait().await?)
             };

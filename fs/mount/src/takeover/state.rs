@@ -3,13 +3,14 @@
 use forebay_client::SavedSession;
 use forebay_control::node::PathBytes;
 use forebay_direct::monotonic_ns;
+use forebay_fuse::session::SkippedFlush;
 use forebay_types::InodeId;
 use nix::libc::O_RDWR;
 
 use super::{Lineage, Noted, Plan};
 use crate::restart::state::{
     Saved, SavedDatasets, SavedDirectories, SavedFile, SavedJob, SavedJobs, SavedMain, SavedMappedFile,
-    SavedPassthrough, SavedPlaces, SavedSnapshots, SavedWriteErrors,
+    SavedPassthrough, SavedPlaces, SavedSnapshots, SavedWriteErrors, SavedWriter,
 };
 
 pub(super) fn build(
@@ -78,6 +79,16 @@ fn main(plan: &Plan, noted: &Noted, completed: Vec<(u64, Option<InodeId>)>) -> S
         has_unknown_pages: true,
         completed,
     }
+}
+
+/// The files that programs have left open for writing when they died, which the successor marks on their release.
+pub(super) fn dead_writers(noted: &Noted, flushes: &[SkippedFlush]) -> Vec<SavedWriter> {
+    let writes = |handle| noted.files.values().any(|handles| handles.get(&handle).is_some_and(|open| open.writes()));
+    let writer = |flush: &SkippedFlush| {
+        let jobs = noted.jobs.values().map(|job| &job.checkpoints).filter(|watched| watched.uid == flush.uid);
+        SavedWriter { handle: flush.handle.0, writer: None, affected: jobs.cloned().collect() }
+    };
+    flushes.iter().filter(|flush| flush.has_died && writes(flush.handle.0)).map(writer).collect()
 }
 
 /// The counts of bytes begin again.

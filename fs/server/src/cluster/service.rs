@@ -5,7 +5,6 @@
 //! log.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use forebay_cluster::{Caller, Cluster};
@@ -43,14 +42,14 @@ pub(crate) struct ClusterGroup {
     clock: Arc<Clock>,
     /// Wakes the snapshot coordinator.
     catalog_changed: Notify,
-    /// The last result of [`Self::suspended_s3_keys`].
-    suspended_s3_keys: AtomicU64,
+    /// The last result of [`Self::counts`].
+    counts: tokio::sync::watch::Sender<Vec<(&'static str, u64)>>,
 }
 
 impl ClusterGroup {
     pub fn new(metadata: Arc<Metadata>, clock: Arc<Clock>) -> Self {
-        let (led, catalog_changed, suspended_s3_keys) = Default::default();
-        Self { led, metadata, clock, catalog_changed, suspended_s3_keys }
+        let (led, catalog_changed, counts) = Default::default();
+        Self { led, metadata, clock, catalog_changed, counts }
     }
 
     /// Returns when the catalog of snapshots may have new work. Only one task may wait for this.
@@ -87,13 +86,16 @@ impl ClusterGroup {
         }
     }
 
-    /// The number of suspended S3 keys, or 0 unless this host is the leader. While a commit takes long, it is the last one.
-    pub async fn suspended_s3_keys(&self) -> u64 {
+    /// The counters that only the leader has. While a commit takes long, they are the last ones.
+    pub async fn counts(&self) -> Vec<(&'static str, u64)> {
         if let Ok(led) = tokio::time::timeout(COUNT_WAIT, self.led.lock()).await {
-            let count = led.as_ref().map_or(0, |led| led.core.suspended_s3_keys());
-            self.suspended_s3_keys.store(count, Ordering::Relaxed);
+            let of = |LeaderCore { core, .. }: &LeaderCore| {
+                let suspended = (forebay_cluster::SUSPENDED_S3_KEYS, core.suspended_s3_keys());
+                core.promise_counts(self.clock.millis()).into_iter().chain([suspended])
+            };
+            self.counts.send_replace(led.iter().flat_map(of).collect());
         }
-        self.suspended_s3_keys.load(Ordering::Relaxed)
+        self.counts.borrow().clone()
     }
 
     /// Returns the filesystems that are not being deleted, restored or cloned; none if this host is not the leader.

@@ -1,5 +1,8 @@
 //! The lock service. The leader of a file's shard keeps its locks in a [`SessionLocks`], and this module wakes the requests
 //! that wait for them.
+//!
+//! A silent session loses a lock to any other. Only another gateway gets that of a silent gateway, until its NFS clients
+//! have had the time to reclaim it there.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +19,8 @@ use super::{Metadata, ReplicaHandle};
 
 /// How long a request that does not wait gives the holder of a lock to report its closed files.
 const CLOSES_WAIT: Duration = Duration::from_secs(1);
+/// The time in which another gateway starts its NFS server, and that server's grace period of 90 s.
+const RECLAIM_NS: u64 = 120_000_000_000;
 
 /// A shard's file locks, and the requests that wait for them.
 #[derive(Default)]
@@ -23,6 +28,8 @@ pub(crate) struct ShardLocks {
     book: SessionLocks,
     /// The requests to wake when a wait ends. A wait has more than one only if a reply was lost.
     listening: BTreeMap<WaitId, Vec<oneshot::Sender<()>>>,
+    /// The sessions that have locked as gateways, each with the end of its clients' time to reclaim.
+    gateways: BTreeMap<SessionId, u64>,
 }
 
 impl ShardLocks {
@@ -60,9 +67,31 @@ impl ShardLocks {
         session: SessionId,
         locks: &[(InodeId, FileLock)],
     ) -> Vec<(InodeId, FileLock)> {
+        locks.iter().for_each(|(_, lock)| self.note_gateway(session, lock));
         let introduced = self.book.introduce(fs, session, locks);
         self.tell(introduced.gone_on);
         introduced.lost
+    }
+
+    fn note_gateway(&mut self, session: SessionId, lock: &FileLock) {
+        if lock.is_of_gateway() {
+            self.gateways.entry(session).or_default();
+        }
+    }
+
+    fn call(
+        &mut self,
+        by: &LockCaller,
+        call: &LockCall,
+        now_ns: u64,
+        is_silent: &dyn Fn(SessionId) -> bool,
+    ) -> LockOutcome {
+        if let LockCall::Test { lock, .. } | LockCall::Try { lock, .. } | LockCall::Wait { lock, .. } = call {
+            self.note_gateway(by.session, lock);
+        }
+        let may_reclaim = self.gateways.contains_key(&by.session);
+        let is_kept = |session| !may_reclaim && self.gateways.get(&session).is_some_and(|until_ns| now_ns < *until_ns);
+        self.book.call(by, call, now_ns, &|session| is_silent(session) && !is_kept(session))
     }
 
     /// Records that a session has received the result of its registration. Returns the input to log, if any.
@@ -72,6 +101,7 @@ impl ShardLocks {
 
     /// Releases the locks and cancels the waits of an ended session.
     pub fn end_session(&mut self, session: SessionId) {
+        self.gateways.remove(&session);
         let gone_on = self.book.end_session(session);
         self.tell(gone_on);
         self.listening.retain(|(of, _), _| *of != session);
@@ -80,7 +110,12 @@ impl ShardLocks {
     /// Expires the locks and waits of silent sessions that block others. Returns the sessions that lost locks, and any
     /// input that must be logged first.
     pub fn expire(&mut self, now_ns: u64, is_silent: &dyn Fn(SessionId) -> bool) -> (Vec<SessionId>, Option<Input>) {
-        let LocksExpired { gone_on, displaced, first } = self.book.expire(now_ns, is_silent);
+        for (_, until_ns) in self.gateways.iter_mut().filter(|(session, _)| !is_silent(**session)) {
+            *until_ns = now_ns + RECLAIM_NS;
+        }
+        let is_kept = |session| self.gateways.get(&session).is_some_and(|until_ns| now_ns < *until_ns);
+        let LocksExpired { gone_on, displaced, first } =
+            self.book.expire(now_ns, &|session| is_silent(session) && !is_kept(session));
         self.tell(gone_on);
         self.listening.retain(|_, calls| {
             calls.retain(|call| !call.is_closed());
@@ -147,7 +182,7 @@ impl Metadata {
                     return (LockOutcome::only(LockReply::Refused(LockRefusal::TooMany)), None, term);
                 }
                 let mut outcome =
-                    leader_state.locks.book.call(&by, &call, now_ns, &|session| table.is_silent(session, now_ns));
+                    leader_state.locks.call(&by, &call, now_ns, &|session| table.is_silent(session, now_ns));
                 leader_state.locks.tell(std::mem::take(&mut outcome.gone_on));
                 outcome.displaced.iter().for_each(|session| leader_state.displaced(served.id, *session));
                 // Behind a lease there is no queue yet, so the client polls again.

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use forebay_cluster::Caller;
+use forebay_cluster::{Caller, usable_space};
 use forebay_mover::Stores;
 use forebay_net::metrics::{MetricsListener, Page};
 use forebay_types::{FsId, ShardId};
@@ -58,7 +58,7 @@ async fn collect(host: Arc<Inner>, cold: ColdBytes) -> Page {
     // In its own task, so that a scrape that ends early cannot interrupt the cluster group.
     let status = tokio::spawn(async move { member.group.handle(ClusterRequest::Status, Caller::Host).await });
     if let Ok(Ok(ClusterReply::Status(status))) = timeout(STATUS_TIMEOUT, status).await {
-        add_cluster(&mut page, &status);
+        add_cluster(&mut page, &status, &counts);
         for (id, capacity_bytes, used_bytes) in capacities {
             let Some(fs) = status.map.filesystems.iter().find(|fs| fs.id == id) else { continue };
             page.add(names::FILESYSTEM_CAPACITY_BYTES, &[("filesystem", fs.name.as_str())], capacity_bytes);
@@ -78,7 +78,7 @@ async fn collect(host: Arc<Inner>, cold: ColdBytes) -> Page {
     page
 }
 
-fn add_cluster(page: &mut Page, ClusterStatus { map, drives, rebuild, .. }: &ClusterStatus) {
+fn add_cluster(page: &mut Page, ClusterStatus { map, drives, rebuild, .. }: &ClusterStatus, counts: &stats::HostStats) {
     for host in &map.hosts {
         page.add(names::CLUSTER_HOST_UP, &[("host", host.name.as_str())], u8::from(host.state == HostState::Up));
     }
@@ -97,6 +97,16 @@ fn add_cluster(page: &mut Page, ClusterStatus { map, drives, rebuild, .. }: &Clu
         let up = || drives.iter().filter(|it| map.drive_is_up(it.drive) && map.drive_class(it.drive) == class);
         page.add(capacity, &[], up().map(|drive| drive.capacity_bytes).sum::<u64>());
         page.add(free, &[], up().map(|drive| drive.free_bytes).sum::<u64>());
+    }
+    page.add(names::CLUSTER_GRANTED_BYTES, &[], counts.get(stats::GRANTED_BYTES));
+    page.add(names::CLUSTER_RESERVED_BYTES, &[], counts.get(stats::RESERVED_BYTES));
+    let promised = counts.get(stats::RESERVED_BYTES).saturating_add(counts.get(stats::SILENT_GRANTED_BYTES));
+    for (class, promised) in [(DriveClass::Hot, promised), (DriveClass::Warm, 0)] {
+        let Some(space) = usable_space(map, class, drives).filter(|space| space.total_bytes > 0) else { continue };
+        let class = class.to_string();
+        let labels = [("class", class.as_str())];
+        page.add(names::CLUSTER_USABLE_BYTES, &labels, space.total_bytes);
+        page.add(names::CLUSTER_AVAILABLE_BYTES, &labels, space.free_bytes.saturating_sub(promised));
     }
     page.add(names::CLUSTER_DEGRADED_STRIPES, &[], rebuild.lacking.iter().map(|(_, stripes)| stripes).sum::<u64>());
     let left = rebuild.slots.iter().map(|slot| slot.total_bytes.saturating_sub(slot.done_bytes));

@@ -83,10 +83,8 @@ impl Rebuilder {
         }
         let Some(stripe_bytes) = self.count(shard, group.id).await else { return PassOutcome::Interrupted };
         for slot in &slots {
-            self.member.rebuilds.change(slot.key, |told| {
-                (told.total_bytes, told.done_bytes) = (stripe_bytes, 0);
-                told.reason.clear();
-            });
+            // The last failure stays until a chunk is rebuilt, or else the cluster group could miss that the move stalls.
+            self.member.rebuilds.change(slot.key, |told| (told.total_bytes, told.done_bytes) = (stripe_bytes, 0));
         }
         let mut after = None;
         loop {
@@ -178,7 +176,10 @@ impl Rebuilder {
             for &(stripe, index, drive) in &restored.done {
                 if let Some(slot) = slots.iter().find(|slot| slot.key.2 == index) {
                     let bytes = u64::from(restored.chunk_bytes);
-                    self.member.rebuilds.change(slot.key, |told| told.done_bytes += bytes);
+                    self.member.rebuilds.change(slot.key, |told| {
+                        told.done_bytes += bytes;
+                        told.reason.clear();
+                    });
                 }
                 if lacks[&stripe].missing_chunks().any(|missing| missing == index) {
                     in_place.push((stripe, index, drive));

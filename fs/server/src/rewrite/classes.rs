@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use forebay_client::ClientError;
 use forebay_types::{Errno, StripeId};
-use forebay_wire::details::BackgroundWork;
+use forebay_wire::details::{BackgroundWork, DriveSpace};
 use forebay_wire::map::DriveClass;
 use forebay_wire::tier::{DataMove, DataMoved, TierError};
 
@@ -16,6 +16,11 @@ use super::{Rewriter, is_in_service};
 const WORK_FOR: Duration = Duration::from_secs(20);
 /// This fraction of the warm drives stays free, for their own compaction.
 const RESERVED_PART: u64 = 16;
+
+/// Whether the warm drives have no room for `bytes` more.
+pub(super) fn is_full(space: DriveSpace, bytes: u64) -> bool {
+    space.free_bytes < bytes + space.total_bytes / RESERVED_PART
+}
 
 fn refusal(reason: &str) -> TierError {
     TierError::Invalid { reason: reason.to_owned() }
@@ -90,7 +95,7 @@ impl Rewriter {
             return Err(refusal(&format!("fewer than {} hosts have a working warm drive", goal.code.width())));
         }
         match self.member.space(DriveClass::Warm).await {
-            Some(space) if space.free_bytes < bytes + space.total_bytes / RESERVED_PART => Err(full(DriveClass::Warm)),
+            Some(space) if is_full(space, bytes) => Err(full(DriveClass::Warm)),
             _ => Ok(()),
         }
     }

@@ -36,7 +36,7 @@ pub(super) enum Reason {
     Sparse,
     /// It has another erasure code than the cluster.
     Code,
-    /// Its placement group is oversized, on warm drives that are all draining, or of the wrong class.
+    /// Its placement group is oversized, on a warm drive that is leaving, or of the wrong class.
     Placement,
 }
 
@@ -73,18 +73,21 @@ pub(super) struct Goal {
 }
 
 /// The placement groups on warm drives.
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 pub(super) struct WarmGroups {
-    /// Each group, and whether all its drives are draining.
+    /// Each group, and whether it is being given up.
     pub is_retiring: BTreeMap<PgId, bool>,
     /// Whether some can take new stripes.
     pub take_stripes: bool,
+    /// Whether those have no room for the data of the groups that are given up.
+    pub are_full: bool,
 }
 
 impl Goal {
     /// The class of drives on which a stripe's data stays or goes by itself, if that can take it now.
     fn home(&self, stripe: StripeId) -> Option<DriveClass> {
         match self.warm.is_retiring.get(&stripe.pg()) {
+            Some(true) if self.warm.are_full => Some(DriveClass::Hot),
             Some(_) if self.warm.take_stripes => Some(DriveClass::Warm),
             Some(false) => None,
             Some(true) | None => Some(DriveClass::Hot),
@@ -272,6 +275,7 @@ pub(super) fn plan(
 }
 
 /// Plans a move to the other class of drives, run by run. Also returns the stripes in which data of the files stays.
+/// The mover copies what stays warm, so a stripe with shared data is left out of those.
 pub(super) fn plan_move(
     stripes: Vec<Surveyed>,
     goal: &Goal,
@@ -292,7 +296,11 @@ pub(super) fn plan_move(
         let references = whole.references.iter().filter(|it| runs.contains(&whole.run_of(it))).copied().collect();
         let source = Source { shape: whole.shape, runs: runs.iter().copied().collect(), references };
         let is_possible = goal.allows(&source, request.to, is_in_service);
-        kept.extend((!is_possible || !meant.is_subset(&runs)).then_some(whole.shape.stripe));
+        let is_shared = source.references.iter().any(|it| it.is_in_snapshot || !is_meant(it))
+            || source.references.iter().map(|it| u64::from(it.stored.len)).sum::<u64>() > source.bytes()
+                && source.references.iter().any(|it| it.ino != source.references[0].ino);
+        let stays = !is_possible && !(request.to == DriveClass::Hot && is_shared);
+        kept.extend((stays || !meant.is_subset(&runs)).then_some(whole.shape.stripe));
         if is_possible {
             kinds.add(Reason::Placement, request.to, source);
         }

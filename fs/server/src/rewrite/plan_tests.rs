@@ -106,9 +106,9 @@ fn data_goes_to_warm_drives_unless_another_live_file_has_it_and_comes_back_for_a
 }
 
 #[test]
-fn compaction_keeps_warm_data_warm_unless_all_its_drives_are_draining() {
+fn compaction_keeps_warm_data_warm_unless_its_group_is_given_up() {
     let destination = |is_retiring, take_stripes| {
-        let warm = WarmGroups { is_retiring: [(PgId(1), is_retiring)].into(), take_stripes };
+        let warm = WarmGroups { is_retiring: [(PgId(1), is_retiring)].into(), take_stripes, are_full: false };
         planned(&[stripe(1, &[(0, 100)])], &Goal { warm, ..goal() }).batches.first().map(|batch| batch.to)
     };
     assert_eq!([destination(false, true), destination(false, false)], [Some(DriveClass::Warm), None]);

@@ -114,6 +114,7 @@ async fn capacity_is_stable_across_cluster_group_failover() {
     for n in 1..=20 {
         fs.fallocate(ino, ByteRange::new(0, n * PIECE as u64), longer, false).await.unwrap();
         let now = fs.statfs().await.unwrap();
-        assert!(now.total_bytes >= before.total_bytes / 6 * 5, "{now:?} with one host of six less than {before:?}");
+        // Five hosts take stripes of 3+2, so three drives' worth in place of four.
+        assert!(now.total_bytes >= before.total_bytes / 100 * 74, "{now:?} with one host of six less than {before:?}");
     }
 }

@@ -5,8 +5,8 @@
 //! * An exclusive lease excludes all other nodes' leases, and no byte is in two range leases.
 //! * No two programs hold locks that conflict, unless one's node was cut off. That node must then learn of its loss.
 //!
-//! Each name, mode and word of data is checked by itself. Work that was unsent while its node was cut off may stay
-//! unseen. A change of a name may then also arrive late, but a mode or a word never replaces what others have written.
+//! Each name, attribute and word of data is checked by itself. Work that was unsent while its node was cut off may stay
+//! unseen. A change of a name or a time may then also arrive late, but nothing else replaces what others have written.
 
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex, MutexGuard};
@@ -37,6 +37,9 @@ pub fn history() -> MutexGuard<'static, History> {
 pub enum Register {
     Name(InodeId, String),
     Mode(InodeId),
+    Owner(InodeId),
+    AccessTime(InodeId),
+    Xattr(InodeId),
     /// Eight bytes of a file, by their offset.
     Word(InodeId, u64),
 }
@@ -151,7 +154,8 @@ impl History {
         let is_done = |write: &Write| write.is_certain && (write.call.ended < read.began || was_seen(write));
         let last = writes.iter().filter(|it| is_done(it) && !is_doubtful(it)).max_by_key(|it| it.call.began);
         let is_replaced = |write: &Write| {
-            let may_be_late = matches!(register, Register::Name(..)) || write.call.node == read.node;
+            let may_be_late =
+                matches!(register, Register::Name(..) | Register::AccessTime(_)) || write.call.node == read.node;
             last.is_some_and(|last| write.call.ended < last.call.began) && !(may_be_late && is_doubtful(write))
         };
         let fits = |value: u64| value == found || (value.max(found) == SOMETHING && value.min(found) != NOTHING);

@@ -69,7 +69,7 @@ fn space_that_waiting_writes_will_take_is_not_granted_to_another_node() {
             names = Vec::from_iter((0..=72).map(|writer| format!("{round}.{writer}")));
             let waiting = join_all(names[1..].iter().map(|name| write_mib(&one, name, 1, Duration::ZERO)));
             let other = async {
-                while two.statfs().await.unwrap().free_bytes < 16 << 20 {
+                while two.statfs().await.unwrap().free_bytes == 0 {
                     // Nothing announces free space.
                     sleep(Duration::from_millis(20)).await;
                 }

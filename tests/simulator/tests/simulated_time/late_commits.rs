@@ -54,6 +54,11 @@ impl PausedNode {
         });
     }
 
+    /// Ends it as a power cut does.
+    pub fn crash(self) {
+        self.runtime.shutdown_background();
+    }
+
     pub fn sync(self) {
         self.run(self.fs.sync_names()).unwrap();
         block_in_place(|| self.runtime.block_on(self.fs.unmount())).unwrap();

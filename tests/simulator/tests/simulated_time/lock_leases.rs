@@ -1,5 +1,7 @@
 //! A node that is alone with a file grants its locks itself.
 
+use std::time::{Duration, Instant};
+
 use forebay_client::{ClientError, Filesystem};
 use forebay_testbed::directories::{leader, make};
 use forebay_testbed::files::pattern;
@@ -8,6 +10,7 @@ use forebay_types::{Errno, FileLock, InodeId, LockKind, LockMode, SessionId};
 use forebay_wire::frame::Service;
 use forebay_wire::stats;
 
+use crate::late_commits::PausedNode;
 use crate::requests::costs;
 
 const RPCS: &str = stats::requests(Service::Lock)[0];
@@ -55,7 +58,7 @@ fn others_see_exactly_the_locks_that_a_node_has_granted_itself() {
                 "test" => assert_eq!(other.conflicting_lock(ino, record(1)).await.unwrap().unwrap().first, 1),
                 "wait" => other.lock(ino, record(3), true).await.unwrap(),
                 "own" => assert!(!is_free(&one, ino, FileLock { owner: 2, ..record(1) }).await),
-                "idle" => costs(&world, (RPCS, 1.0, 1), tokio::time::sleep(std::time::Duration::from_secs(5))).await,
+                "idle" => costs(&world, (RPCS, 1.0, 1), tokio::time::sleep(Duration::from_secs(5))).await,
                 "failover" => world.kill(leader(&one, ino.shard()).await.0),
                 _ => {}
             }
@@ -64,6 +67,32 @@ fn others_see_exactly_the_locks_that_a_node_has_granted_itself() {
             one.unlock(ino, record(1).span()).await.unwrap();
             assert!(is_free(&other, ino, record(1)).await, "{how}");
         }
+    });
+}
+
+#[test]
+fn only_a_gateway_gets_the_locks_of_a_dead_gateway_until_the_time_to_reclaim_is_over() {
+    crate::simulate(async || {
+        let world = Testbed::start(Plan::THREE).await;
+        let of_gateway = |n| FileLock { pid: 1 | FileLock::OF_GATEWAY, ..record(n) };
+        let (node, standby) = (world.mount("node").await, world.mount("standby").await);
+        let (ino, dead) = (make(&node, node.root(), "f", pattern(1, 1)).await, PausedNode::mount(&world));
+        dead.run(async {
+            dead.fs.reopen_ended_sessions("writer").await.unwrap();
+            for n in [1, 2] {
+                dead.fs.lock(ino, of_gateway(n), true).await.unwrap();
+            }
+        });
+        dead.crash();
+        let (began, waiter) = (Instant::now(), node.clone());
+        let waiting = tokio::spawn(async move { waiter.lock(ino, FileLock { owner: 2, ..record(2) }, true).await });
+        // Most of nfsd's grace period passes.
+        tokio::time::sleep(Duration::from_secs(100)).await;
+        assert!(!is_free(&node, ino, record(1)).await && !waiting.is_finished());
+        standby.lock(ino, of_gateway(1), false).await.unwrap();
+        waiting.await.unwrap().unwrap();
+        assert!(began.elapsed() < Duration::from_secs(140));
+        assert!(!is_free(&node, ino, record(1)).await);
     });
 }
 

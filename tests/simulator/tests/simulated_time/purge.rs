@@ -9,7 +9,7 @@ use forebay_testbed::directories::{directory, directory_of, leader, make, names,
 use forebay_testbed::files::pattern;
 use forebay_testbed::{Plan, Testbed};
 use forebay_types::{ByteRange, Cred, ShardId};
-use forebay_wire::meta::{RenameHow, XattrWhen};
+use forebay_wire::meta::{RenameHow, SetAttr, XattrWhen};
 use forebay_wire::purge::{PurgePolicy, Selection, XATTR};
 use tokio::time::{Instant, sleep};
 
@@ -148,6 +148,40 @@ fn a_changed_grace_period_applies_to_purged_files() {
 }
 
 #[test]
+fn root_restores_files_whose_names_and_parents_are_in_the_way() {
+    crate::simulate(async || {
+        let bed = Testbed::start(Plan::THREE).await;
+        let fs = bed.mount("writer").await;
+        let give = async |ino, uid| fs.set(&ROOT, ino, SetAttr { uid: Some(uid), ..SetAttr::default() }).await.unwrap();
+        let top = fs.mkdir(&ROOT, fs.root(), b"users", 0o755).await.unwrap().ino;
+        for name in [&b"odd\xff"[..], b"planted", b"replaced"] {
+            let dir = fs.mkdir(&ROOT, top, name, 0o700).await.unwrap().ino;
+            give(make(&fs, dir, "f", pattern(100, 1)).await, 1000).await;
+        }
+        set_policy(&fs, 25).await;
+        wait_for("the purge", 200, async || purged(&fs).await == 3).await;
+        set_policy(&fs, 86_400).await;
+        for name in [&b"odd\xff"[..], b"planted", b"replaced"] {
+            fs.rmdir(&ROOT, top, name).await.unwrap();
+        }
+        give(fs.mkdir(&ROOT, top, b"planted", 0o755).await.unwrap().ino, 1001).await;
+        make(&fs, top, "replaced", pattern(1, 2)).await;
+
+        let restore = async |path: &str, below| {
+            let done = requests::restore(&fs, &ROOT, &Selection { paths: vec![path.into()], uid: None }, below).await;
+            done.map(|done| (done.restored.files, done.failed.files)).unwrap()
+        };
+        assert_eq!(restore("/users/odd\u{fffd}/f", "").await, (1, 0));
+        let made = fs.lookup(&ROOT, top, b"odd\xff").await.unwrap();
+        assert_eq!((made.uid, made.mode), (1000, 0o700));
+        assert_eq!((restore("/", "").await, restore("/", "/found").await), ((0, 2), (2, 0)));
+        for dir in ["/found/users/planted", "/found/users/replaced"] {
+            assert!(read(&fs, fs.resolve(&ROOT, dir).await.unwrap().ino, "f").await == pattern(100, 1));
+        }
+    });
+}
+
+#[test]
 fn long_failovers_during_a_pass_lose_no_file() {
     crate::simulate(async || {
         const FILES: u32 = 1200;
@@ -170,7 +204,7 @@ fn long_failovers_during_a_pass_lose_no_file() {
         }
         wait_for("the purge", 300, async || names(&fs, dir).await.is_empty()).await;
         set_policy(&fs, 86_400).await;
-        let done = requests::restore(&fs, &ROOT, &Selection::default()).await.unwrap();
+        let done = requests::restore(&fs, &ROOT, &Selection::default(), "").await.unwrap();
         assert_eq!((done.restored.files, done.errors), (FILES.into(), Vec::new()));
         for n in 0..FILES {
             assert!(read(&fs, dir, &n.to_string()).await == pattern(100, n));

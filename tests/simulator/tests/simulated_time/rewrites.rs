@@ -436,8 +436,8 @@ fn deleting_small_files_makes_room_on_full_drives() {
         let began = tokio::time::Instant::now();
         while append("new".into(), 12 << 20).await.is_err() {
             assert!(began.elapsed().as_secs() < 100, "{} bytes have moved", counted(&bed, stats::MOVED_BYTES).await);
-            // Nothing announces free space.
-            sleep(Duration::from_secs(5)).await;
+            // Nothing announces free space, and a failed try's chunks fill the drives until their grace period ends.
+            sleep(Duration::from_secs(45)).await;
         }
         assert!(read(&fs, dir, "2").await == pattern(32_000, 2));
     });

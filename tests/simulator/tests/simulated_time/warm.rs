@@ -24,9 +24,13 @@ const ROOT: Cred = Cred::ROOT;
 
 /// Gives each host a warm drive.
 pub async fn add_warm_drives(bed: &Testbed, size_bytes: u64) {
+    add_warm_drives_named(bed, "warm", size_bytes).await;
+}
+
+async fn add_warm_drives_named(bed: &Testbed, name: &str, size_bytes: u64) {
     let (cluster, hosts) = (bed.cluster("admin"), bed.status().await.map.hosts);
     for (n, host) in hosts.iter().enumerate() {
-        let path = bed.drive(n).with_file_name("warm").display().to_string();
+        let path = bed.drive(n).with_file_name(name).display().to_string();
         let request = ClusterRequest::PrepareDrive { host: host.id, path, size_bytes };
         let reply = call_cluster(&cluster.peer(&host.address), &request, TIMEOUT).await.unwrap();
         let ClusterReply::Drive { uuid, size_bytes } = reply else { panic!("{reply:?}") };
@@ -159,6 +163,85 @@ fn a_recall_makes_warm_data_hot_while_a_host_is_down() {
         assert!(is_on(&fs, ino, Some(Hot)).await && read_whole(&fs, "f").await == pattern(6 << 20, 1));
         assert!(demote(&fs, ino).await.unwrap_err().contains("fewer than 3 hosts have a working warm drive"));
     });
+}
+
+#[test]
+fn a_recall_with_a_host_down_does_not_copy_what_a_snapshot_shares() {
+    crate::simulate(async || {
+        let mut bed = Testbed::start(Plan::THREE).await;
+        add_warm_drives(&bed, 64 << 20).await;
+        let fs = bed.mount("writer").await;
+        let shared = make(&fs, fs.root(), "shared", pattern(6 << 20, 1)).await;
+        fs.sync_all().await.unwrap();
+        fs.cluster().create_snapshot(fs.id(), "before").await.unwrap();
+        let own = make(&fs, fs.root(), "own", pattern(2 << 20, 2)).await;
+        fs.sync_all().await.unwrap();
+        assert_eq!(demote(&fs, fs.root()).await, Ok(8 << 20));
+        // The recall begins before the failure is known.
+        bed.kill(2);
+        assert_eq!(recall(&fs, fs.root()).await, 2 << 20);
+        assert!(is_on(&fs, own, Some(Hot)).await && is_on(&fs, shared, Some(Warm)).await);
+        bed.restart(2).await;
+        bed.wait_redundant(3 * TIMEOUT).await;
+        assert_eq!(recall(&fs, fs.root()).await, 6 << 20);
+        wait_for("empty warm drives", 120, async || raw_bytes_on(&bed, Warm).await == 0).await;
+        assert!(read_whole(&fs, "shared").await == pattern(6 << 20, 1));
+    });
+}
+
+/// Each host has two warm drives that are over half full, so that neither can take the other's slots.
+fn give_up_warm_drives(one_by_one: bool) {
+    crate::simulate(async move || {
+        let mut bed = Testbed::start(Plan { shards: 2, ..Plan::THREE }).await;
+        add_warm_drives(&bed, 20 << 20).await;
+        add_warm_drives_named(&bed, "second", 20 << 20).await;
+        let fs = bed.mount("writer").await;
+        for n in 0..8 {
+            make(&fs, fs.root(), &n.to_string(), pattern(4 << 20, n)).await;
+        }
+        fs.sync_all().await.unwrap();
+        assert_eq!(demote(&fs, fs.root()).await, Ok(32 << 20));
+        bed.kill(1);
+        std::fs::remove_file(bed.drive(1).with_file_name("warm")).unwrap();
+        bed.restart(1).await;
+        let drives = Vec::from_iter(bed.status().await.map.drives_of(Warm).map(|drive| drive.id));
+        let remove = async |drive| {
+            let began = std::time::Instant::now();
+            while let Err(error) = fs.cluster().administer(AdminRequest::RemoveDrive { drive, force: false }).await {
+                assert!(began.elapsed().as_secs() < 300, "{error}: {:?}", bed.status().await);
+                // Nothing announces that a drive is empty.
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        for &drive in &drives {
+            change(&bed, AdminRequest::DrainDrive { drive, drain: true }).await;
+            if one_by_one {
+                remove(drive).await;
+            } else {
+                // The drive's slots begin to move before the next one drains.
+                sleep(Duration::from_secs(1)).await;
+            }
+        }
+        for drive in drives.into_iter().filter(|_| !one_by_one) {
+            remove(drive).await;
+        }
+        wait_for("health", 30, async || collect_hosts(fs.cluster()).await.health == Health::Ok).await;
+        bed.wait_redundant(TIMEOUT).await;
+        for n in 0..8 {
+            assert!(read_whole(&fs, &n.to_string()).await == pattern(4 << 20, n), "file {n}");
+        }
+        assert_sound(&fs).await;
+    });
+}
+
+#[test]
+fn warm_drives_of_which_one_has_failed_are_given_up_together() {
+    give_up_warm_drives(false);
+}
+
+#[test]
+fn warm_drives_of_which_one_has_failed_are_given_up_one_by_one() {
+    give_up_warm_drives(true);
 }
 
 #[test]

@@ -143,14 +143,21 @@ pub struct Drain {
     /// Stop draining it.
     #[arg(long)]
     pub cancel: bool,
+    /// Start although the data has nowhere to go yet. The drain then waits.
+    #[arg(long, conflicts_with = "cancel")]
+    pub force: bool,
 }
 
 impl Operation for Drain {
     type Reply = ChangedDrive;
 
     async fn run(&self, connection: &Connection) -> anyhow::Result<Self::Reply> {
-        let (drive, drain) = (self.drive, !self.cancel);
-        change(&connection.cluster()?, AdminRequest::DrainDrive { drive, drain }, CHANGE).await?;
+        let (cluster, drive, drain) = (connection.cluster()?, self.drive, !self.cancel);
+        if drain && !self.force {
+            let mark = |map: &mut ClusterMap| map.drives.iter_mut().for_each(|it| it.draining |= it.id == drive);
+            super::check_drain(&cluster, &drive.to_string(), mark).await?;
+        }
+        change(&cluster, AdminRequest::DrainDrive { drive, drain }, CHANGE).await?;
         Ok(ChangedDrive { drive: drive.0, draining: Some(drain) })
     }
 }

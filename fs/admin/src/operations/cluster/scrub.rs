@@ -75,17 +75,23 @@ impl Operation for Scrub {
 
 /// Tracks a requested scrub on one host until it ends. There is no deadline while the host replies: the duration
 /// depends on its scrub rate, and the user can interrupt the command.
+///
+/// A scrub that was running already has read some chunks before the request, so another one follows it.
 #[derive(Default)]
 struct Watch {
     /// The host's count of ended scrubs once this one is over; `None` until the host has confirmed the request.
     until: Option<u64>,
+    /// When the scrub that was running already began, until it has ended.
+    earlier_s: Option<i64>,
+    /// That scrub's report, once it has ended.
+    earlier: Option<ScrubReport>,
     misses: u32,
 }
 
 impl Watch {
     /// Whether the next request must ask the host to start a scrub.
     fn begins(&self) -> bool {
-        self.until.is_none()
+        self.until.is_none() && self.earlier_s.is_none()
     }
 
     /// Processes a reply, and returns whether the wait is over.
@@ -95,6 +101,19 @@ impl Watch {
             return self.misses > MISSES_MAX;
         };
         self.misses = 0;
+        // A scrub that the request has started shows no time yet.
+        let running_s = status.current.as_ref().map(|report| report.begun_s).filter(|begun_s| *begun_s != 0);
+        if let Some(begun_s) = self.earlier_s {
+            if running_s != Some(begun_s) {
+                self.earlier_s = None;
+                self.earlier = Some(status.last.clone().filter(|it| it.begun_s == begun_s).unwrap_or_default());
+            }
+            return false;
+        }
+        if self.until.is_none() && self.earlier.is_none() && running_s.is_some() {
+            self.earlier_s = running_s;
+            return false;
+        }
         match self.until {
             Some(until) if status.ended >= until => return true,
             // The host has restarted before it had stored a position, so request it again.
@@ -113,7 +132,7 @@ async fn one(connection: &Connection, cluster: Cluster, host: &HostEntry, wanted
         let reply = Err("locked out by a recovery, so it was not scrubbed: see 'forebay alerts'".into());
         return Host { name, address, reply, findings: ScrubFindings::default() };
     }
-    let mut watch = Watch::default();
+    let (mut watch, mut has_told) = (Watch::default(), false);
     let mut reply = loop {
         let reply = ask(&cluster, &address, !wanted.status && watch.begins(), !wanted.no_cold_reads).await;
         if wanted.status || wanted.no_wait || watch.on_reply(&reply) {
@@ -122,9 +141,16 @@ async fn one(connection: &Connection, cluster: Cluster, host: &HostEntry, wanted
         if let (1, Err(error)) = (watch.misses, &reply) {
             connection.frontend.notice(&format!("waiting up to 2 minutes for host {name}: {error}"));
         }
+        if watch.earlier_s.is_some() && !std::mem::replace(&mut has_told, true) {
+            connection.frontend.notice(&format!("host {name} is in a scrub already, and starts another after it"));
+        }
         // Hosts report the progress of a scrub only when asked.
         tokio::time::sleep(POLL).await;
     };
+    // The first of two scrubs has had its finds repaired.
+    if let Some((last, earlier)) = reply.as_mut().ok().and_then(|status| status.last.as_mut()).zip(watch.earlier) {
+        (last.damaged, last.absent) = (last.damaged + earlier.damaged, last.absent + earlier.absent);
+    }
     let mut findings = ScrubFindings::default();
     if reply.is_ok() {
         match crate::status::host_report(&cluster, &address).await {

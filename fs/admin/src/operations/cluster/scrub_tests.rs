@@ -40,3 +40,17 @@ fn wait_ends_for_an_unreachable_host() {
     }
     assert!(watch.on_reply(&silent()));
 }
+
+#[test]
+fn a_scrub_that_was_running_is_followed_by_another() {
+    let report = |begun_s| Some(ScrubReport { begun_s, damaged: 2, ..ScrubReport::default() });
+    let (mut watch, running) = (Watch::default(), Ok(ScrubStatus { ended: 0, last: None, current: report(7) }));
+    for reply in [&running, &Err("it restarts".into()), &running] {
+        assert!(!watch.on_reply(reply) && !watch.begins());
+    }
+    assert!(!watch.on_reply(&Ok(ScrubStatus { ended: 1, last: report(7), current: None })) && watch.begins());
+    // Another command has been quicker.
+    assert!(!watch.on_reply(&Ok(ScrubStatus { ended: 1, last: report(7), current: report(9) })) && !watch.begins());
+    assert!(watch.on_reply(&Ok(ScrubStatus { ended: 2, last: report(9), current: None })));
+    assert_eq!(watch.earlier, report(7));
+}

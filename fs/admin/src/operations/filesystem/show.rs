@@ -56,8 +56,10 @@ impl Operation for Show {
         for tier in all.tiers.iter().filter(|tier| tier.filesystem == name) {
             tiers.push(status::tier_status(&cluster, &all.hosts, tier.clone()).await);
         }
-        let reserved_bytes = status::reserved_bytes(&cluster, forebay_types::FsId(fs.id)).await;
-        let hot_tier = all.capacity.map(|space| space.with_reserved(reserved_bytes));
+        let mut hot_tier = all.capacity;
+        if let Some(space) = hot_tier.as_mut().filter(|_| cluster.has_credential()) {
+            *space = space.with_reserved(status::reserved_bytes(&cluster, forebay_types::FsId(fs.id)).await);
+        }
         let left = usage.capacity_bytes.map(|capacity| (capacity, capacity.saturating_sub(usage.hot_bytes)));
         let (most_total, most_free) = left.unwrap_or((u64::MAX, u64::MAX));
         Ok(FilesystemDetails {

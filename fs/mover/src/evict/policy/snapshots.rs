@@ -7,7 +7,7 @@
 use forebay_client::{ClientError, Filesystem};
 use forebay_tier::evict::policy::Watermarks;
 use forebay_types::{Attr, FsId};
-use forebay_wire::details::DriveSpace;
+use forebay_wire::map::DriveClass;
 use forebay_wire::snapshot::SnapshotEntry;
 use forebay_wire::tier::TierError;
 
@@ -76,7 +76,6 @@ pub(super) async fn only_capacity_is_full(fs: &Filesystem, marks: Option<Waterma
         return Ok(false);
     }
     let status = fs.status().await?;
-    Ok(DriveSpace::of(&status.map, &status.drives).is_some_and(|DriveSpace { total_bytes, free_bytes }| {
-        total_bytes.saturating_sub(free_bytes) <= total_bytes / 100 * u64::from(marks.high_percent)
-    }))
+    let space = forebay_cluster::usable_space(&status.map, DriveClass::Hot, &status.drives);
+    Ok(space.is_some_and(|space| space.used_bytes() <= space.total_bytes / 100 * u64::from(marks.high_percent)))
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use forebay_meta::touch::moved;
 use forebay_types::{FileKind, FsId, InodeId, SessionId};
 use forebay_wire::meta::{MetaError, MutateOp};
@@ -85,7 +86,7 @@ impl Metadata {
     }
 
     /// Claims the files of this shard that lose an entry, given by `inodes` and by `names`. A session other than `author`
-    /// may have unsent links to them, or have them open unknown to this leader.
+    /// may have unsent links to them, or have them open unknown to this leader. Call [`Claims::begin_moving`] first.
     pub(super) async fn claim_files(
         &self,
         served: &Arc<ReplicaHandle>,
@@ -128,24 +129,26 @@ pub(super) struct Claims {
     /// The term in which the claims are valid.
     pub term: u64,
     inodes: Vec<InodeId>,
-    /// Directories in which an entry is being moved or removed by name.
-    moving: Vec<InodeId>,
+    /// The names that are being moved or removed.
+    moving: Vec<(InodeId, Bytes)>,
 }
 
 impl Claims {
-    /// Until the claims are dropped, prevents delegation of new subdirectories of the directories in which `op` moves
-    /// or removes an entry.
-    pub fn begin_moving(&mut self, op: &MutateOp) {
-        let all = moved(op).into_iter().map(|(dir, _)| dir);
-        let dirs: Vec<InodeId> = all.filter(|dir| dir.shard() == self.served.id).collect();
-        if dirs.is_empty() {
+    /// Until the claims are dropped, keeps the inodes that get these names from being delegated or acquired. The request
+    /// that gives an existing inode such a name claims it until then.
+    pub fn begin_moving(&mut self, names: &[(InodeId, &[u8])]) {
+        let here = names.iter().filter(|(dir, _)| dir.shard() == self.served.id);
+        let names = Vec::from_iter(here.map(|(dir, name)| (*dir, Bytes::copy_from_slice(name))));
+        if names.is_empty() {
             return;
         }
         self.served.leases.with(|leader_state| {
             // If the term has changed, the mutation will not be applied.
             if leader_state.leader_leases.table.term() == self.term {
-                self.moving = dirs;
-                self.moving.iter().for_each(|dir| leader_state.leader_leases.table.begin_moving((self.fs, *dir)));
+                self.moving = names;
+                for (dir, name) in &self.moving {
+                    leader_state.leader_leases.table.begin_moving((self.fs, *dir), name.clone());
+                }
             }
         });
     }
@@ -160,7 +163,7 @@ impl Drop for Claims {
             let table = &mut leader_state.leader_leases.table;
             if table.term() == self.term {
                 self.inodes.iter().for_each(|ino| table.unclaim((self.fs, *ino)));
-                self.moving.iter().for_each(|dir| table.end_moving((self.fs, *dir)));
+                self.moving.iter().for_each(|(dir, name)| table.end_moving((self.fs, *dir), name));
             }
         });
     }
