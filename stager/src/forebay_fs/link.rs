@@ -138,7 +138,7 @@ impl Calls {
                 Mirror { fs, keepers: Vec::new() }.prune(*dir, None).await?;
                 let (parent, path) = (fs.parent_of(*dir).await?, fs.path_of(*dir).await?);
                 let last = name::split(&path).1;
-                // Root must not remove an empty directory that somebody has just given this name.
+                // Root must not remove an empty directory that a user has just given this name.
                 if self.lookup(parent, last).await?.is_some_and(|found| found.ino == *dir) {
                     fs.rmdir(&ROOT, parent, last.as_bytes()).await?;
                 }

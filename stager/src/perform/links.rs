@@ -1,4 +1,4 @@
-//! Lists a link's source with the rights of its readers, so that the link shows nobody more than the source would.
+//! Lists a link's source with the rights of its readers, so that the link shows no user more than the source would.
 
 use forebay_control::node::FaultClass;
 use forebay_control::stager::Problem;

@@ -91,7 +91,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Differs between users, so that nobody can claim a path without the right to create it.
+    /// Differs between users, so that no user can claim a path without the right to create it.
     pub fn id(&self) -> Uuid {
         self.source.linked_path().id()
     }
